@@ -44,25 +44,38 @@ class DeliveriesApi:
     @describe("Changes", needs="GetBucketNotification", answers={200: _Deliveries})
     async def list_deliveries(self, request: Request, bucket: str) -> Answer:
         """Get the state of the webhooks and mirrors of a bucket."""
-        found = await self.coordinator.find_bucket(bucket_name(bucket))
-        return json_answer(_Deliveries(await self.deliveries.describe(found.name)))
+        source = await self.coordinator.find_bucket(bucket_name(bucket))
+        return json_answer(_Deliveries(await self.deliveries.describe(source.name)))
 
 
 def delivery_readings(deliveries: DeliveryService) -> Iterator[Gauge]:
     """Yield the metrics of the deliveries that this member runs, by target."""
-    own: dict[tuple[str, str], list[DeliveryStatus]] = {
+    by_target: dict[tuple[str, str], list[DeliveryStatus]] = {
         target: [] for target in deliveries.schedulers
     }
     for status in deliveries.describe_own():
-        own[status.kind, status.target].append(status)
+        by_target[status.kind, status.target].append(status)
 
-    def gauge(name: str, join: Callable[[Iterable[float]], float], field: str) -> Gauge:
-        values = {at: join([0, *(getattr(x, field) for x in found)]) for at, found in own.items()}
+    def make_gauge(name: str, aggregate: Callable[[Iterable[float]], float], field: str) -> Gauge:
+        values = {
+            target: aggregate([0, *(getattr(status, field) for status in statuses)])
+            for target, statuses in by_target.items()
+        }
         return Gauge(name, values, _LABELS)
 
     schedulers = deliveries.schedulers.items()
-    yield Gauge("delivered_changes", {at: x.sent for at, x in schedulers}, _LABELS, counter=True)
-    yield Gauge("delivery_failures", {at: x.failed for at, x in schedulers}, _LABELS, counter=True)
-    yield gauge("delivery_waiting_changes", sum, "waiting")
-    yield gauge("delivery_refused_files", sum, "refused")
-    yield gauge("delivery_behind_seconds", max, "behind_s")
+    yield Gauge(
+        "delivered_changes",
+        {target: scheduler.sent for target, scheduler in schedulers},
+        _LABELS,
+        counter=True,
+    )
+    yield Gauge(
+        "delivery_failures",
+        {target: scheduler.failed for target, scheduler in schedulers},
+        _LABELS,
+        counter=True,
+    )
+    yield make_gauge("delivery_waiting_changes", sum, "waiting")
+    yield make_gauge("delivery_refused_files", sum, "refused")
+    yield make_gauge("delivery_behind_seconds", max, "behind_s")

@@ -20,8 +20,8 @@ class DeliveryFailed(Unavailable):
 
     code = "delivery_failed"
 
-    def __init__(self, why: str, *, is_down: bool = False) -> None:
-        super().__init__(why)
+    def __init__(self, reason: str, *, is_down: bool = False) -> None:
+        super().__init__(reason)
         self.is_down = is_down
 
 

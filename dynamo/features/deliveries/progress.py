@@ -60,20 +60,22 @@ class ProgressRecord:
 
     async def load(self) -> tuple[DeliveryProgress, list[Change]]:
         """Return the checkpoint, or the initial position, and the changes awaiting retry."""
-        found = await self.coordinator.get(self.bucket, self._key, options=_OPTIONS)
-        if not found.record.siblings():
+        read_result = await self.coordinator.get(self.bucket, self._key, options=_OPTIONS)
+        if not read_result.record.siblings():
             delivery = self.delivery
             return DeliveryProgress(position=delivery.start, since_ms=delivery.created_ms), []
-        version = found.record.siblings()[0]
+        version = read_result.record.siblings()[0]
         progress = msgspec.json.decode(version.meta[_META], type=DeliveryProgress)
         if not version.size:
             return progress, []
-        pieces = [each async for each in self.coordinator.stream(found, version, 0, version.size)]
+        pieces = [
+            piece async for piece in self.coordinator.stream(read_result, version, 0, version.size)
+        ]
         return progress, msgspec.msgpack.decode(b"".join(pieces), type=list[Change])
 
-    async def save(self, progress: DeliveryProgress, set_aside: Sequence[Change]) -> None:
+    async def save(self, progress: DeliveryProgress, retry_list: Sequence[Change]) -> None:
         upload = Upload(
-            body=BufferedBody(msgspec.msgpack.encode(set_aside) if set_aside else b""),
+            body=BufferedBody(msgspec.msgpack.encode(retry_list) if retry_list else b""),
             meta={_META: msgspec.json.encode(progress).decode()},
             is_counted=True,  # Bypass the quota, so that a full bucket still reports deletes.
             is_plain=True,

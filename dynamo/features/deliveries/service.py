@@ -49,8 +49,11 @@ POLL_S = 2.0
 MISSED_POLLS_MAX = 4
 """Consecutive missed polls after which a member's deliveries are reassigned."""
 
-CHANGES_MAX, SHARE_MIN = 20_000, 32
-"""Feed entries that a member's workers may read at a time: in total, and at least per worker."""
+CHANGES_MAX = 20_000
+"""Feed entries that all of a member's workers may read at a time."""
+
+SHARE_MIN = 32
+"""Feed entries that each worker may read at a time, however many workers there are."""
 
 SAVE_LAST_S = 1.0
 """How long shutdown waits for the final checkpoints."""
@@ -82,7 +85,7 @@ class DeliveryService:
         keep_s: float,
     ) -> None:
         """`http` is closed on shutdown. `keep_s` is the change feed's retention."""
-        self.kinds = {each.kind: each for each in kinds}
+        self.kinds = {kind.kind: kind for kind in kinds}
         self.schedulers: dict[tuple[str, str], TargetScheduler] = {}
         """The scheduler of each target that this member has used, by (kind, name)."""
         self._wall_ms = coordinator.wall_ms
@@ -109,7 +112,7 @@ class DeliveryService:
         self._is_running = False
 
     def handlers(self) -> dict[Any, Any]:
-        return {DeliveriesRead: lambda op: succeed(self._answer(op))}
+        return {DeliveriesRead: lambda request: succeed(self._answer(request))}
 
     def start(self) -> None:
         self._is_running = True
@@ -121,8 +124,8 @@ class DeliveryService:
         """Stop all workers, and wait briefly for their checkpoints."""
         self._is_running = False
         self._timer.stop()
-        for order in list(self._workers):
-            self._end(order)
+        for job in list(self._workers):
+            self._end(job)
         if self._work:
             await DeferredList(list(self._work)).addTimeout(
                 SAVE_LAST_S, self._clock, lambda result, seconds: None
@@ -134,94 +137,106 @@ class DeliveryService:
     async def describe(self, bucket: str = "") -> list[DeliveryStatus]:
         """Return the present state of the deliveries of a bucket, or of all buckets."""
         self._assign()
-        orders = [order for order in self._senders if bucket in ("", order.bucket)]
-        members = sorted({self._senders[order] for order in orders} - {""})
+        jobs = [job for job in self._senders if bucket in ("", job.bucket)]
+        members = sorted({self._senders[job] for job in jobs} - {""})
         replies = await self._ask(members, DeliveriesRead(False, bucket))
-        statuses = _by_sender(replies.values())
-        found = []
-        for order in sorted(orders, key=lambda order: (order.bucket, order.target)):
-            member = self._senders.get(order, "")
-            found.append(statuses.get((member, *order.key)) or _placeholder_status(order, member))
-        return found
+        by_sender = _by_sender(replies.values())
+        statuses = []
+        for job in sorted(jobs, key=lambda job: (job.bucket, job.target)):
+            member = self._senders.get(job, "")
+            statuses.append(by_sender.get((member, *job.key)) or _placeholder_status(job, member))
+        return statuses
 
     def problems(self) -> list[Problem]:
         """Return the problems of all targets of the cluster, for the self-check."""
-        troubled = self.troubled()
+        statuses = self.troubled()
         now = self._wall_ms() / 1000
         kinds = (kind for _, kind in sorted(self.kinds.items()))
-        return sort_by_urgency(each for kind in kinds for each in kind.find_problems(troubled, now))
+        return sort_by_urgency(
+            problem for kind in kinds for problem in kind.find_problems(statuses, now)
+        )
 
     def troubled(self) -> list[DeliveryStatus]:
         """Return the cluster's failing or lagging deliveries, as of the last poll."""
-        statuses = _by_sender([*self._last_replies.values(), self._answer(DeliveriesRead(True))])
-        found = (
-            statuses.get((member, *order.key)) if member else _placeholder_status(order, "")
-            for order, member in self._senders.items()
+        by_sender = _by_sender([*self._last_replies.values(), self._answer(DeliveriesRead(True))])
+        statuses = (
+            by_sender.get((member, *job.key)) if member else _placeholder_status(job, "")
+            for job, member in self._senders.items()
         )
-        return [status for status in found if status is not None]
+        return [status for status in statuses if status is not None]
 
     def describe_own(self, bucket: str = "") -> Iterator[DeliveryStatus]:
         """Yield the state of the deliveries that this member runs, of a bucket or of all."""
-        for order, worker in self._workers.items():
-            if bucket in ("", order.bucket):
+        for job, worker in self._workers.items():
+            if bucket in ("", job.bucket):
                 yield worker.describe()
 
-    def _answer(self, op: DeliveriesRead) -> DeliveriesReply:
+    def _answer(self, request: DeliveriesRead) -> DeliveriesReply:
         now_ms = self._wall_ms()
-        own = self.describe_own(op.bucket)
-        wanted = tuple(each for each in own if not op.is_troubled or is_troubled(each, now_ms))
-        return DeliveriesReply(wanted, self._lacking())
+        local_statuses = self.describe_own(request.bucket)
+        statuses = tuple(
+            status
+            for status in local_statuses
+            if not request.is_troubled or is_troubled(status, now_ms)
+        )
+        return DeliveriesReply(statuses, self._lacking())
 
     def _lacking(self) -> tuple[tuple[str, str], ...]:
-        named = {order.target for orders in self._orders.values() for order in orders}
+        targets = {job.target for jobs in self._orders.values() for job in jobs}
         if self._is_running and self._view.joined:
-            named -= {(kind, name) for kind, each in self.kinds.items() for name in each.at_once}
-        return tuple(sorted(named))
+            targets -= {
+                (kind, name)
+                for kind, target_kind in self.kinds.items()
+                for name in target_kind.at_once
+            }
+        return tuple(sorted(targets))
 
-    async def _ask(self, members: list[str], op: DeliveriesRead) -> dict[str, DeliveriesReply]:
-        replies, _ = await ask_members(self._view, self._clock, members, op, POLL_S)
+    async def _ask(self, members: list[str], request: DeliveriesRead) -> dict[str, DeliveriesReply]:
+        replies, _ = await ask_members(self._view, self._clock, members, request, POLL_S)
         return {name: replies[name] for name in members if name in replies}
 
     async def _poll_members(self) -> None:
         """Poll the members that rank above this one for some delivery."""
         members = self._polled_members
         replies = await self._ask(members, DeliveriesRead(True))
-        before = self._blockers()
+        old_blockers = self._blockers()
         self._missed_polls = Counter(
-            {n: self._missed_polls[n] + 1 for n in members if n not in replies}
+            {name: self._missed_polls[name] + 1 for name in members if name not in replies}
         )
-        merged = {**self._last_replies, **replies}
-        self._last_replies = {name: merged[name] for name in members if name in merged}
-        if self._blockers() != before:
+        all_replies = {**self._last_replies, **replies}
+        self._last_replies = {name: all_replies[name] for name in members if name in all_replies}
+        if self._blockers() != old_blockers:
             self._assigned_at = None
 
     def _blockers(self) -> dict[str, tuple[tuple[str, str], ...] | None]:
         """Return the targets that each member cannot serve, or None if it is unresponsive."""
-        lacking = {
+        unserved_targets = {
             name: reply.lacking for name, reply in self._last_replies.items() if reply.lacking
         }
-        unresponsive = [
+        unresponsive_members = [
             name for name, count in self._missed_polls.items() if count >= MISSED_POLLS_MAX
         ]
-        return {**lacking, **dict.fromkeys(unresponsive)}
+        return {**unserved_targets, **dict.fromkeys(unresponsive_members)}
 
     # Assignment.
 
-    def _bucket_changed(self, changed: Bucket) -> None:
+    def _bucket_changed(self, bucket: Bucket) -> None:
         # A bucket table entry may define a target or its encryption key.
-        for name in list(self._orders) if changed.is_entry else [changed.name]:
+        for name in list(self._orders) if bucket.is_entry else [bucket.name]:
             self._load_deliveries(self._buckets.get(name))
-        if changed.is_entry and self._orders:
+        if bucket.is_entry and self._orders:
             self._assigned_at = None
 
     def _load_deliveries(self, bucket: Bucket) -> None:
         kinds = self.kinds.values() if bucket.exists else ()
-        deliveries = (each for kind in kinds for each in kind.list_deliveries(bucket))
-        orders = tuple(_BucketDelivery(bucket.name, bucket.bucket_id, each) for each in deliveries)
-        if orders == self._orders.get(bucket.name, ()) or not self._is_running:
+        deliveries = (delivery for kind in kinds for delivery in kind.list_deliveries(bucket))
+        jobs = tuple(
+            _BucketDelivery(bucket.name, bucket.bucket_id, delivery) for delivery in deliveries
+        )
+        if jobs == self._orders.get(bucket.name, ()) or not self._is_running:
             return
-        self._orders[bucket.name] = orders
-        if not orders:
+        self._orders[bucket.name] = jobs
+        if not jobs:
             del self._orders[bucket.name]
         self._assigned_at = None
         # Apply the new rules before the next write.
@@ -241,54 +256,56 @@ class DeliveryService:
             return
         self._assigned_at = (view.revision, view.joined)
         members = [member.name for member in view.ring.members] if view.joined else []
-        up = {name for name in members if view.is_healthy(name) or view.is_doubtful(name)}
-        up -= set(view.protocol.members_before(HOSTS_AND_FEEDS))
+        live_members = {name for name in members if view.is_healthy(name) or view.is_doubtful(name)}
+        live_members -= set(view.protocol.members_before(HOSTS_AND_FEEDS))
         blockers = {**self._blockers(), view.name: self._lacking()}
-        relied_on: set[str] = set()
+        members_to_poll: set[str] = set()
         self._senders = {}
-        for order in (each for orders in self._orders.values() for each in orders if members):
-            self._senders[order] = ""
-            for name in filter(up.__contains__, sending_order(members, *order[1:])):
-                relied_on.add(name)
-                lacking = blockers.get(name, ())
-                if lacking is not None and order.target not in lacking:
-                    self._senders[order] = name
+        for job in (job for jobs in self._orders.values() for job in jobs if members):
+            self._senders[job] = ""
+            for name in filter(live_members.__contains__, sending_order(members, *job[1:])):
+                members_to_poll.add(name)
+                unserved_targets = blockers.get(name, ())
+                if unserved_targets is not None and job.target not in unserved_targets:
+                    self._senders[job] = name
                     break
-        self._polled_members = sorted(relied_on - {view.name})
-        for order in [each for each in self._workers if self._senders.get(each) != view.name]:
-            self._end(order)
-        own = [order for order, member in self._senders.items() if member == view.name]
-        self._context.share = min(PAGE_MAX, max(SHARE_MIN, CHANGES_MAX // max(1, len(own))))
-        for order in own:
-            if order not in self._workers:
-                self._start_worker(order)
+        self._polled_members = sorted(members_to_poll - {view.name})
+        for job in [job for job in self._workers if self._senders.get(job) != view.name]:
+            self._end(job)
+        local_jobs = [job for job, member in self._senders.items() if member == view.name]
+        self._context.share = min(PAGE_MAX, max(SHARE_MIN, CHANGES_MAX // max(1, len(local_jobs))))
+        for job in local_jobs:
+            if job not in self._workers:
+                self._start_worker(job)
 
-    def _start_worker(self, order: _BucketDelivery) -> None:
-        delivery = order.delivery
+    def _start_worker(self, job: _BucketDelivery) -> None:
+        delivery = job.delivery
         kind = self.kinds[delivery.kind]
-        scheduler = self.schedulers.setdefault(order.target, TargetScheduler(0))
+        scheduler = self.schedulers.setdefault(job.target, TargetScheduler(0))
         scheduler.at_once = kind.at_once[delivery.target]
-        sender = kind.make_sender(self._buckets.get(order.bucket), delivery)
-        record = ProgressRecord(self._coordinator, order.bucket, delivery)
-        worker = self._workers[order] = DeliveryWorker(self._context, record, sender, scheduler)
+        sender = kind.make_sender(self._buckets.get(job.bucket), delivery)
+        record = ProgressRecord(self._coordinator, job.bucket, delivery)
+        worker = self._workers[job] = DeliveryWorker(self._context, record, sender, scheduler)
         worker.start()
 
-    def _end(self, order: _BucketDelivery) -> None:
+    def _end(self, job: _BucketDelivery) -> None:
         """Stop a worker. Save its checkpoint, or delete it if the delivery was removed."""
-        worker = self._workers.pop(order)
+        worker = self._workers.pop(job)
         worker.stop()
-        if order.bucket_id in self._buckets.live:
-            goes_on = any(each.key == order.key for each in self._orders.get(order.bucket, ()))
-            self._work.begin(worker.save() if goes_on else worker.record.delete())
+        if job.bucket_id in self._buckets.live:
+            is_configured = any(
+                current_job.key == job.key for current_job in self._orders.get(job.bucket, ())
+            )
+            self._work.begin(worker.save() if is_configured else worker.record.delete())
 
 
 def _by_sender(replies: Iterable[DeliveriesReply]) -> dict[tuple[str, ...], DeliveryStatus]:
     """Index delivery statuses by (member, bucket, kind, id)."""
-    statuses = (each for reply in replies for each in reply.deliveries)
-    return {(each.member, each.bucket, each.kind, each.id): each for each in statuses}
+    statuses = (status for reply in replies for status in reply.deliveries)
+    return {(status.member, status.bucket, status.kind, status.id): status for status in statuses}
 
 
-def _placeholder_status(order: _BucketDelivery, member: str) -> DeliveryStatus:
+def _placeholder_status(job: _BucketDelivery, member: str) -> DeliveryStatus:
     """Return the status of a delivery that is unassigned or whose member did not respond."""
-    named = name_delivery(order.bucket, order.delivery)
-    return DeliveryStatus(**named, state="unknown" if member else "unserved", member=member)
+    identity = name_delivery(job.bucket, job.delivery)
+    return DeliveryStatus(**identity, state="unknown" if member else "unserved", member=member)

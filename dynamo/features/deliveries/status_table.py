@@ -28,13 +28,22 @@ _STATES = {
 
 def print_deliveries(deliveries: Sequence[Json], now: float, *, everything: bool = False) -> None:
     """Print the delivery table, followed by any errors. `now` is the node's time."""
-    ordered = sorted(deliveries, key=_urgency)
-    shown = ordered if everything else ordered[:ROWS_MAX]
-    if shown:
-        print_table(HEAD, [_row(each, now) for each in shown], right="WAITING BEHIND SENT")
-    if more := len(ordered) - len(shown):
-        print_text(f"{number(more)} more {'is' if more == 1 else 'are'} not listed (use --all).")
-    for sentence in dict.fromkeys(text for each in shown for text in _failures(each)):
+    sorted_deliveries = sorted(deliveries, key=_urgency)
+    visible_deliveries = sorted_deliveries if everything else sorted_deliveries[:ROWS_MAX]
+    if visible_deliveries:
+        print_table(
+            HEAD,
+            [_row(delivery, now) for delivery in visible_deliveries],
+            right="WAITING BEHIND SENT",
+        )
+    if hidden_count := len(sorted_deliveries) - len(visible_deliveries):
+        print_text(
+            f"{number(hidden_count)} more {'is' if hidden_count == 1 else 'are'} not listed "
+            "(use --all)."
+        )
+    for sentence in dict.fromkeys(
+        message for delivery in visible_deliveries for message in _failures(delivery)
+    ):
         print_text(sentence)
 
 
@@ -79,25 +88,25 @@ def name_refused(delivery: Json) -> tuple[str, str]:
     count = "more than " * delivery.get("has_more_refused", False)
     count += format_count(delivery["refused"], "file")
     keys = delivery["refused_keys"]
-    are_all = delivery["refused"] <= len(keys)
-    return count, names(keys) if are_all else f"{', '.join(keys)} and others"
+    is_complete = delivery["refused"] <= len(keys)
+    return count, names(keys) if is_complete else f"{', '.join(keys)} and others"
 
 
 def _failures(delivery: Json) -> Iterator[str]:
     if delivery.get("held"):
         # Without another failure, `last_error` lists the conflicts and how to resolve them.
-        short = (
+        summary = (
             f"It skips {format_count(delivery['held'], 'file')} in conflict. Run `dynamo doctor` "
             "for advice."
         )
-        why = short if delivery["failing_since_ms"] else delivery["last_error"]
-        yield f"The {_target(delivery)} needs a decision. {why}"
+        reason = summary if delivery["failing_since_ms"] else delivery["last_error"]
+        yield f"The {_target(delivery)} needs a decision. {reason}"
     if delivery["failing_since_ms"]:
         verb = "is blocked" if delivery["is_unreadable"] else "is failing"
         yield f"The {_target(delivery)} {verb}: {delivery['last_error']}"
     if delivery["refused"]:
         count, examples = name_refused(delivery)
         yield f"The {_target(delivery)} rejects {count} of {delivery['bucket']}: {examples}."
-    if lacking := delivery.get("omissions"):
+    if omissions := delivery.get("omissions"):
         bucket = delivery["bucket"]
-        yield f"Some copies of {bucket} in the {_target(delivery)} lack {names(lacking)}."
+        yield f"Some copies of {bucket} in the {_target(delivery)} lack {names(omissions)}."

@@ -43,11 +43,17 @@ RETRY_S = 0.5
 SAVE_S = 1.0
 """Minimum checkpoint interval. It grows by this much per 100 changes awaiting retry."""
 
-CHECK_S, CHECK_AGAIN_S = 60.0, 10.0
-"""Interval between probes of an idle target, normally and after a failure."""
+CHECK_S = 60.0
+"""Interval between probes of an idle target."""
 
-RECORDS_AT_ONCE, CHECKS_AT_ONCE = 16, 4
-"""Concurrency limits: checkpoint operations per member, and probes per target."""
+CHECK_AGAIN_S = 10.0
+"""Interval between probes after a failure."""
+
+RECORDS_AT_ONCE = 16
+"""Maximum concurrent checkpoint operations per member."""
+
+CHECKS_AT_ONCE = 4
+"""Maximum concurrent probes per target."""
 
 LATE_MS = 600_000
 """Tolerance for change timestamps that are out of order in the feed."""
@@ -55,8 +61,11 @@ LATE_MS = 600_000
 RETRY_LIST_PAGES = 50
 """Capacity of a mirror's retry list, in feed pages. The audit finds files that do not fit."""
 
-AUDIT_POLL_S, AUDIT_DUE_POLL_S = 1.0, 0.25
-"""Polling intervals while an audit step is not yet due, and while it waits for the backlog."""
+AUDIT_POLL_S = 1.0
+"""Polling interval while an audit step is not yet due."""
+
+AUDIT_DUE_POLL_S = 0.25
+"""Polling interval while an audit step waits for the backlog."""
 
 log = make_logger()
 
@@ -79,8 +88,8 @@ class WorkerContext:
 class TargetScheduler:
     """Lets the workers of one target send round robin, at most `at_once` at a time."""
 
-    def __init__(self, at_once: int) -> None:
-        self.at_once = at_once
+    def __init__(self, concurrency_limit: int) -> None:
+        self.at_once = concurrency_limit
         self.sent = self.failed = 0
         """Counts of delivered changes and failed attempts in this process."""
         self.checks = Semaphore(CHECKS_AT_ONCE)
@@ -96,13 +105,13 @@ class TargetScheduler:
         self._is_starting = True
         try:
             while self._running < self.at_once and self._ready:
-                first = next(iter(self._ready))
+                next_worker = next(iter(self._ready))
                 self._running += 1
-                if first.send_next():
-                    self._ready.move_to_end(first)
+                if next_worker.send_next():
+                    self._ready.move_to_end(next_worker)
                 else:
                     self._running -= 1
-                    del self._ready[first]
+                    del self._ready[next_worker]
         finally:
             self._is_starting = False
 
@@ -167,7 +176,9 @@ class DeliveryWorker:
         if not self._is_changed:
             return
         async with self._holding(self._context.records):
-            self._is_changed, backlog, progress = False, self._backlog, self._progress
+            self._is_changed = False
+            backlog = self._backlog
+            progress = self._progress
             progress.position = backlog.position
             progress.since_ms = backlog.since_ms
             progress.refused = 0 if self._auditor is None else len(backlog) - backlog.unrefused
@@ -181,7 +192,7 @@ class DeliveryWorker:
     def describe(self) -> DeliveryStatus:
         backlog = self._backlog
         delivery = self.delivery
-        refused = self._backlog.refused
+        refused_keys = self._backlog.refused
         fields = msgspec.structs.asdict(self._progress)
         del fields["position"], fields["since_ms"], fields["skips_before_ms"], fields["refused"]
         now_ms = self._wall_ms()
@@ -189,9 +200,11 @@ class DeliveryWorker:
         if (blocker := self._unreadable if is_unreadable else max(self._lost, self._unaudited))[0]:
             fields["failing_since_ms"], fields["last_error"] = blocker
             fields["last_error_ms"] = now_ms
-        times = [each for each in (backlog.oldest_ms, self._unread_ms) if each is not None]
-        oldest_ms = max(min(times, default=now_ms), delivery.created_ms)
-        is_busy = bool(times) or not backlog.position or self._progress.has_more_refused
+        pending_times = [
+            time_ms for time_ms in (backlog.oldest_ms, self._unread_ms) if time_ms is not None
+        ]
+        oldest_ms = max(min(pending_times, default=now_ms), delivery.created_ms)
+        is_busy = bool(pending_times) or not backlog.position or self._progress.has_more_refused
         status = DeliveryStatus(
             **name_delivery(self.record.bucket, delivery),
             state="failing" if fields["failing_since_ms"] else "sending" if is_busy else "current",
@@ -199,10 +212,10 @@ class DeliveryWorker:
             member=self.record.coordinator.name,
             waiting=len(backlog),
             has_more=self._unread_ms is not None,
-            behind_s=max(0, now_ms - oldest_ms) / 1000 if times else 0.0,
+            behind_s=max(0, now_ms - oldest_ms) / 1000 if pending_times else 0.0,
             is_unreadable=is_unreadable,
-            refused=len(refused),
-            refused_keys=tuple(refused[:KEYS_SHOWN]),
+            refused=len(refused_keys),
+            refused_keys=tuple(refused_keys[:KEYS_SHOWN]),
             **fields,
         )
         return status if self._auditor is None else self._auditor.amend(status)
@@ -221,8 +234,8 @@ class DeliveryWorker:
             except Exception as error:
                 if self._is_stopped:
                     return
-                why = f"The change feed cannot be read. {self._explain(error)}"
-                self._unreadable = (self._unreadable[0] or self._wall_ms(), why)
+                reason = f"The change feed cannot be read. {self._explain(error)}"
+                self._unreadable = (self._unreadable[0] or self._wall_ms(), reason)
                 self._unread_ms = self._unread_ms or self._unreadable[0]
                 await deferLater(self._clock, backoff(retries, RETRY_S, PAUSE_MAX_S))
                 retries += 1
@@ -230,10 +243,10 @@ class DeliveryWorker:
     async def _load(self) -> str:
         """Load the checkpoint, and return its feed position."""
         async with self._holding(self._context.records):
-            progress, set_aside = await self.record.load()
-        wanted = filter(self._sender.is_wanted, set_aside)
+            progress, retry_list = await self.record.load()
+        changes = filter(self._sender.is_wanted, retry_list)
         self._progress = progress
-        self._backlog = Backlog(progress.position, progress.since_ms, wanted, progress.refused)
+        self._backlog = Backlog(progress.position, progress.since_ms, changes, progress.refused)
         self._unread_ms = self._wall_ms()
         self._scheduler.wake(self)
         return progress.position
@@ -259,8 +272,10 @@ class DeliveryWorker:
         self._unreadable = (0, "")
         is_wanted = self._sender.is_wanted
         oldest_ms = self._progress.skips_before_ms
-        wanted = [each for each in page.changes if each.time_ms >= oldest_ms and is_wanted(each)]
-        backlog.add(wanted, page.next, page.since_ms)
+        changes = [
+            change for change in page.changes if change.time_ms >= oldest_ms and is_wanted(change)
+        ]
+        backlog.add(changes, page.next, page.since_ms)
         if not page.has_more:
             self._progress.skips_before_ms = 0
         # A stored position must not expire, even if the bucket never changes.
@@ -297,17 +312,17 @@ class DeliveryWorker:
         now = self._clock.seconds()
         changes = self._backlog.take(now, self._sender.batch_max, self._sender.alone_above)
         if changes:
-            sending = Deferred.fromCoroutine(self._sender.send(changes))
-            self._work[sending] = None
-            sending.addBoth(self._sent, sending, changes)
-        elif (due := self._backlog.due) < inf:
+            attempt = Deferred.fromCoroutine(self._sender.send(changes))
+            self._work[attempt] = None
+            attempt.addBoth(self._sent, attempt, changes)
+        elif (due_at := self._backlog.due) < inf:
             if self._pause is not None and self._pause.active():
                 self._pause.cancel()
-            self._pause = self._clock.callLater(due - now, self._scheduler.wake, self)
+            self._pause = self._clock.callLater(due_at - now, self._scheduler.wake, self)
         return bool(changes)
 
-    def _sent(self, result: object, sending: Deferred[None], changes: list[Change]) -> None:
-        del self._work[sending]
+    def _sent(self, result: object, attempt: Deferred[None], changes: list[Change]) -> None:
+        del self._work[attempt]
         if not isinstance(result, Failure):
             self._backlog.succeed(changes)
             self._count_sent(len(changes))
@@ -320,9 +335,9 @@ class DeliveryWorker:
             self._has_capacity is not None
             and self._backlog.blocking_checkpoint < self._context.share
         ):
-            capacity, self._has_capacity = self._has_capacity, None
-            if not capacity.called:
-                capacity.callback(None)
+            waiter, self._has_capacity = self._has_capacity, None
+            if not waiter.called:
+                waiter.callback(None)
 
     def _count_sent(self, count: int) -> None:
         progress = self._progress
@@ -333,25 +348,26 @@ class DeliveryWorker:
         progress.failing_since_ms = 0
         self._schedule_save()
 
-    def _count_failure(self, why: str) -> None:
+    def _count_failure(self, reason: str) -> None:
         self._scheduler.failed += 1
         self._progress.failed += 1
-        self._progress.last_error, self._progress.last_error_ms = why, self._wall_ms()
+        self._progress.last_error = reason
+        self._progress.last_error_ms = self._wall_ms()
 
     def _refuse(self, changes: list[Change], error: FilesFailed) -> None:
         progress = self._progress
         backlog = self._backlog
-        why = self._explain(error)
-        sizes = {key: each.refused_bytes for key, each in error.files.items()}
-        before = (backlog.blocking_checkpoint, backlog.unrefused, progress.last_error)
+        reason = self._explain(error)
+        sizes = {key: failure.refused_bytes for key, failure in error.files.items()}
+        old_state = (backlog.blocking_checkpoint, backlog.unrefused, progress.last_error)
         if len(sizes) < len(changes):
             self._count_sent(len(changes) - len(sizes))
         if backlog.refuse(changes, sizes, self._clock.seconds(), self._retry_capacity()):
             progress.has_more_refused = self._has_dropped = True
-        self._count_failure(why)
+        self._count_failure(reason)
         since_ms = progress.failing_since_ms or progress.last_error_ms
         progress.failing_since_ms = since_ms if backlog.unrefused else 0
-        if before != (backlog.blocking_checkpoint, backlog.unrefused, why):
+        if old_state != (backlog.blocking_checkpoint, backlog.unrefused, reason):
             self._schedule_save()
 
     def _retry_capacity(self) -> int:
@@ -360,15 +376,15 @@ class DeliveryWorker:
     def _fail(self, changes: list[Change], error: BaseException | None) -> None:
         progress = self._progress
         backlog = self._backlog
-        why = self._explain(error)
+        reason = self._explain(error)
         is_down = isinstance(error, DeliveryFailed) and error.is_down
-        before = (backlog.blocking_checkpoint, progress.failing_since_ms, progress.last_error)
+        old_state = (backlog.blocking_checkpoint, progress.failing_since_ms, progress.last_error)
         now = self._clock.seconds()
         capacity = self._retry_capacity()
-        self._count_failure(why)
+        self._count_failure(reason)
         if backlog.fail(changes, now, is_down=is_down, room=capacity) or is_down:
             progress.failing_since_ms = progress.failing_since_ms or progress.last_error_ms
-        if before != (backlog.blocking_checkpoint, progress.failing_since_ms, why):
+        if old_state != (backlog.blocking_checkpoint, progress.failing_since_ms, reason):
             self._schedule_save()
 
     async def _check(self) -> None:
@@ -396,15 +412,15 @@ class DeliveryWorker:
             pause_s = AUDIT_DUE_POLL_S if is_due else AUDIT_POLL_S
             if is_due and has_caught_up and backlog.unrefused < self._context.share // 2:
                 try:
-                    why = await self._audit_step(sender)
+                    reason = await self._audit_step(sender)
                     pause_s = 0.0
                 except Exception as error:
                     if self._is_stopped:
                         return
-                    why = self._explain(error)
+                    reason = self._explain(error)
                     pause_s = PAUSE_MAX_S
                 since_ms = self._unaudited[0] or self._wall_ms()
-                self._unaudited = (since_ms if why else 0, why)
+                self._unaudited = (since_ms if reason else 0, reason)
             await deferLater(self._clock, pause_s)
 
     async def _audit_step(self, sender: AuditingSender) -> str:
@@ -413,20 +429,20 @@ class DeliveryWorker:
         progress = self._progress
         is_full = len(backlog) >= self._retry_capacity()
         async with self._holding(self._scheduler.checks):
-            audited = await sender.audit(lambda key: is_full or key in backlog)
-        backlog.add_missed(audited.missed)
+            step_result = await sender.audit(lambda key: is_full or key in backlog)
+        backlog.add_missed(step_result.missed)
         self._has_dropped |= is_full
-        if audited.ends_round:
+        if step_result.ends_round:
             if progress.has_more_refused and not self._has_dropped:
                 progress.has_more_refused = False
                 self._schedule_save()
             self._has_dropped = False
         self._scheduler.wake(self)
-        return audited.trouble
+        return step_result.trouble
 
     @asynccontextmanager
-    async def _holding(self, limit: Semaphore) -> AsyncIterator[None]:
-        await limit.acquire()
+    async def _holding(self, semaphore: Semaphore) -> AsyncIterator[None]:
+        await semaphore.acquire()
         try:
             # Yield to the reactor, or a long series of immediate failures would block it.
             await deferLater(self._clock, 0.0)
@@ -434,19 +450,19 @@ class DeliveryWorker:
         except BaseException as error:
             # During garbage collection, the waiting coroutines are closed too.
             if not isinstance(error, GeneratorExit):
-                limit.release()
+                semaphore.release()
             raise
-        limit.release()
+        semaphore.release()
 
     def _explain(self, error: BaseException | None) -> str:
         """Return a user-facing message for an error, and log it if it is unexpected."""
         if isinstance(error, DynamoError):
             return str(error)[:500]
-        why = "This node had an unexpected error. Its log has the details."
-        troubles = (self._unreadable, self._lost, self._unaudited)
-        if why not in self._progress.last_error + "".join(text for _, text in troubles):
+        reason = "This node had an unexpected error. Its log has the details."
+        failures = (self._unreadable, self._lost, self._unaudited)
+        if reason not in self._progress.last_error + "".join(message for _, message in failures):
             log.failure("A delivery failed and will be retried", failure=Failure(error))
-        return why
+        return reason
 
     # Saving.
 
@@ -459,13 +475,13 @@ class DeliveryWorker:
     async def _save_soon(self) -> None:
         try:
             while self._is_changed and not self._is_stopped:
-                set_aside = len(self._backlog) - self._backlog.blocking_checkpoint
-                await deferLater(self._clock, SAVE_S * (1 + set_aside // 100))
+                retry_count = len(self._backlog) - self._backlog.blocking_checkpoint
+                await deferLater(self._clock, SAVE_S * (1 + retry_count // 100))
                 await self.save()
         finally:
             self._is_saving = False
 
 
 def name_delivery(bucket: str, delivery: Delivery) -> dict[str, Any]:
-    names = ("kind", "target", "title", "id")
-    return {"bucket": bucket, **{name: getattr(delivery, name) for name in names}}
+    fields = ("kind", "target", "title", "id")
+    return {"bucket": bucket, **{name: getattr(delivery, name) for name in fields}}

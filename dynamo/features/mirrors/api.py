@@ -157,13 +157,13 @@ class MirrorsApi:
         """List the mirrors."""
         read_query(request, NO_PARAMETERS)
         access = access_of(request)
-        found = [
+        mirrors = [
             _Mirror(**self._describe(bucket, mirror))
             for bucket in await self.mirrors.coordinator.list_buckets()
             for mirror in mirrors_of(bucket.properties)
             if access.is_allowed("GetReplicationConfiguration", bucket.name)
         ]
-        return json_answer(_Mirrors(found))
+        return json_answer(_Mirrors(mirrors))
 
     @app.route("/v1/buckets/<bucket>/mirrors", methods=["POST"])
     @describe(
@@ -175,41 +175,47 @@ class MirrorsApi:
     )
     async def add_mirror(self, request: Request, bucket: str) -> Answer:
         """Create or update a mirror, and rescan all files."""
-        wanted = await read_json(request, _NewMirror, BODY_BYTES_MAX)
+        params = await read_json(request, _NewMirror, BODY_BYTES_MAX)
         mirrors = self.mirrors
         source = await mirrors.coordinator.find_bucket(decode_bucket(bucket))
-        target_bucket = check_target_bucket(wanted.bucket or source.name)
-        name = wanted.remote
-        remote = mirrors.remotes.all().get(wanted.remote)
+        target_bucket = check_target_bucket(params.bucket or source.name)
+        remote_name = params.remote
+        remote = mirrors.remotes.all().get(params.remote)
         if remote is None or not remote.is_for(source, target_bucket):
             raise bad_mirror(
-                f"There is no remote {name!r} that this bucket may use. Specify an http:// or "
-                "https:// URL, or ask an operator to run `dynamo remote add`."
+                f"There is no remote {remote_name!r} that this bucket may use. Specify an http:// "
+                "or https:// URL, or ask an operator to run `dynamo remote add`."
             )
-        route = (name, target_bucket, check_prefix(wanted.prefix))
-        access_of(request).require("MirrorFiles", source.name, wanted.prefix)
-        request.audit_note = AuditNote(target=f"{source.name} to {name}", is_change=True)
+        route = (remote_name, target_bucket, check_prefix(params.prefix))
+        access_of(request).require("MirrorFiles", source.name, params.prefix)
+        request.audit_note = AuditNote(target=f"{source.name} to {remote_name}", is_change=True)
         capabilities = await mirrors.probe_route(source, route, remote)
 
-        def edit(known: MirrorRule | None, now_ms: int) -> MirrorRule:
-            new = MirrorRule(
+        def edit(old_rule: MirrorRule | None, now_ms: int) -> MirrorRule:
+            new_rule = MirrorRule(
                 id=make_mirror_id(route),
-                remote=name,
+                remote=remote_name,
                 bucket=target_bucket,
-                prefix=wanted.prefix,
+                prefix=params.prefix,
                 site=capabilities.site,
             )
             # An existing mirror keeps its id, which an S3 replication rule may have set.
-            new = new if known is None else replace(known.resumed(now_ms), is_enabled=True)
-            return new if wanted.deletes is UNSET else new.with_deletes(_DELETES[wanted.deletes])
+            new_rule = (
+                new_rule if old_rule is None else replace(old_rule.resumed(now_ms), is_enabled=True)
+            )
+            return (
+                new_rule
+                if params.deletes is UNSET
+                else new_rule.with_deletes(_DELETES[params.deletes])
+            )
 
         fields = await self._change(source, route, edit)
-        loses = bool(versioning_of(source.properties)) and not capabilities.has_versions
+        loses_versions = bool(versioning_of(source.properties)) and not capabilities.has_versions
         limits = []
         if capabilities.greeting is None:
-            target = mirrors.open_bucket(remote, target_bucket, wanted.prefix)
+            target = mirrors.open_bucket(remote, target_bucket, params.prefix)
             limits = await list_limits(target, source, has_versions=capabilities.has_versions)
-        return json_answer(_AddedMirror(**fields, loses_versions=loses, limits=limits))
+        return json_answer(_AddedMirror(**fields, loses_versions=loses_versions, limits=limits))
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>", methods=["DELETE"])
     @describe(
@@ -222,19 +228,25 @@ class MirrorsApi:
     async def remove_mirror(self, request: Request, bucket: str, mirror_id: str) -> Answer:
         """Remove a mirror. Files on the target are kept."""
         read_query(request, NO_PARAMETERS)
-        source, ended = await self._find(bucket, mirror_id)
+        source, removed_mirror = await self._find(bucket, mirror_id)
         coordinator = self.mirrors.coordinator
         remotes = self.mirrors.remotes
 
         def edit(properties: BucketProperties) -> dict[str, str]:
-            others = [mirror for mirror in mirrors_of(properties) if mirror.id != ended.id]
-            return replace_mirrors(properties, others, coordinator.wall_ms())
+            other_mirrors = [
+                mirror for mirror in mirrors_of(properties) if mirror.id != removed_mirror.id
+            ]
+            return replace_mirrors(properties, other_mirrors, coordinator.wall_ms())
 
-        left = mirrors_of((await coordinator.change_documents(source.name, edit)).properties)
-        remote = remotes.all().get(ended.remote)
-        is_own = remote is not None and remote.bucket_id == source.bucket_id
-        if is_own and all(mirror.remote != ended.remote for mirror in left):
-            await remotes.remove(ended.remote)
+        remaining_mirrors = mirrors_of(
+            (await coordinator.change_documents(source.name, edit)).properties
+        )
+        remote = remotes.all().get(removed_mirror.remote)
+        is_dedicated = remote is not None and remote.bucket_id == source.bucket_id
+        if is_dedicated and all(
+            mirror.remote != removed_mirror.remote for mirror in remaining_mirrors
+        ):
+            await remotes.remove(removed_mirror.remote)
         return Answer(204, [])
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>/resume", methods=["POST"])
@@ -248,8 +260,8 @@ class MirrorsApi:
     )
     async def resume_mirror(self, request: Request, bucket: str, mirror_id: str) -> Answer:
         """Rescan all files of a mirror, and optionally resolve its conflicts."""
-        wanted = await read_json(request, _Resumption)
-        decision = wanted.decision
+        params = await read_json(request, _Resumption)
+        decision = params.decision
         source, mirror = await self._find(bucket, mirror_id)
         access_of(request).require("MirrorFiles", source.name, mirror.prefix)
         if decision == "fetch":
@@ -263,14 +275,16 @@ class MirrorsApi:
                     "Only the admin may fetch from a shared remote, because it may contain other "
                     "users' files.",
                 )
-        what = f"{source.name} to {mirror.remote}, {decision or 'no decision'}"
-        request.audit_note = AuditNote(target=what, is_change=True)
+        audit_target = f"{source.name} to {mirror.remote}, {decision or 'no decision'}"
+        request.audit_note = AuditNote(target=audit_target, is_change=True)
 
-        def edit(known: MirrorRule | None, now_ms: int) -> MirrorRule:
-            if known is None:
+        def edit(old_rule: MirrorRule | None, now_ms: int) -> MirrorRule:
+            if old_rule is None:
                 raise Refused("no_such_mirror", "The mirror was removed by a concurrent request.")
-            new = known.resumed(now_ms, decision)
-            return replace(new, verified_ms=new.resumed_ms) if wanted.verified else new
+            new_rule = old_rule.resumed(now_ms, decision)
+            return (
+                replace(new_rule, verified_ms=new_rule.resumed_ms) if params.verified else new_rule
+            )
 
         return json_answer(_Mirror(**await self._change(source, mirror.route, edit)))
 
@@ -285,40 +299,40 @@ class MirrorsApi:
     )
     async def verify_mirror(self, request: Request, bucket: str, mirror_id: str) -> Answer:
         """Compare one page of files with the target, and optionally repair differences."""
-        wanted = await read_json(request, _Verification, BODY_BYTES_MAX)
+        params = await read_json(request, _Verification, BODY_BYTES_MAX)
         source, mirror = await self._find(bucket, mirror_id)
         access_of(request).require("MirrorFiles", source.name, mirror.prefix)
         try:
-            replicator, after = (
-                self.mirrors.find_replicator(source, mirror),
-                check_prefix(wanted.after),
-            )
-            page = await verify_page(replicator, after, wanted.depth, repairs=wanted.repair)
+            replicator = self.mirrors.find_replicator(source, mirror)
+            after = check_prefix(params.after)
+            page = await verify_page(replicator, after, params.depth, repairs=params.repair)
         except DeliveryFailed as error:
             raise Refused("remote_failed", str(error)) from None
         differences = [
             _Difference(
                 key=key,
-                difference=each.difference,
-                mended=each.is_repaired,
-                reason=each.reason or None,
-                risk=each.risk or None,
-                held=each.is_held,
-                due=each.is_due,
+                difference=mismatch.difference,
+                mended=mismatch.is_repaired,
+                reason=mismatch.reason or None,
+                risk=mismatch.risk or None,
+                held=mismatch.is_held,
+                due=mismatch.is_due,
             )
-            for key, each in sorted(page.mismatches.items())
-            if each.difference != "kept" or (each.risk and wanted.depth == "listing")
+            for key, mismatch in sorted(page.mismatches.items())
+            if mismatch.difference != "kept" or (mismatch.risk and params.depth == "listing")
         ]
-        kept = sum(each.difference == "kept" for each in page.mismatches.values())
-        return json_answer(_VerifiedPage(page.files, differences, kept, page.unread, page.next))
+        retained_count = sum(mismatch.difference == "kept" for mismatch in page.mismatches.values())
+        return json_answer(
+            _VerifiedPage(page.files, differences, retained_count, page.unread, page.next)
+        )
 
     async def _find(self, bucket: str, mirror_id: str) -> tuple[Bucket, MirrorRule]:
         source = await self.mirrors.coordinator.find_bucket(decode_bucket(bucket))
-        wanted = decode_path(mirror_id.encode())
+        decoded_id = decode_path(mirror_id.encode())
         for mirror in mirrors_of(source.properties):
-            if mirror.id == wanted:
+            if mirror.id == decoded_id:
                 return source, mirror
-        raise Refused("no_such_mirror", f"The bucket {source.name!r} has no mirror {wanted!r}.")
+        raise Refused("no_such_mirror", f"The bucket {source.name!r} has no mirror {decoded_id!r}.")
 
     async def _change(
         self,
@@ -330,15 +344,15 @@ class MirrorsApi:
         coordinator = self.mirrors.coordinator
 
         def edit_all(properties: BucketProperties) -> dict[str, str]:
-            known = {m.route: m for m in mirrors_of(properties)}
+            by_route = {rule.route: rule for rule in mirrors_of(properties)}
             now_ms = coordinator.wall_ms()
-            known[route] = edit(known.get(route), now_ms)
-            return replace_mirrors(properties, list(known.values()), now_ms)
+            by_route[route] = edit(by_route.get(route), now_ms)
+            return replace_mirrors(properties, list(by_route.values()), now_ms)
 
-        changed = await coordinator.change_documents(source.name, edit_all)
-        for mirror in mirrors_of(changed.properties):
+        updated_bucket = await coordinator.change_documents(source.name, edit_all)
+        for mirror in mirrors_of(updated_bucket.properties):
             if mirror.route == route:
-                return self._describe(changed, mirror)
+                return self._describe(updated_bucket, mirror)
         raise Refused("no_such_mirror", "The mirror was removed by a concurrent request.")
 
     def _describe(self, bucket: Bucket, mirror: MirrorRule) -> dict[str, Any]:

@@ -48,7 +48,7 @@ class Fetcher:
     async def fetch(self, key: str, copies: Sequence[Copy]) -> None:
         """Import these versions of a file. Raise `DynamoError` if any fails."""
         has_versions = bool(versioning_of(self.source.bucket.properties))
-        planned = []
+        imports = []
         stamp = 0
         for copy in copies:
             # Ignore the clock offset, so that every retry picks the same timestamp.
@@ -57,28 +57,28 @@ class Fetcher:
             if has_versions and copy.id == NULL and not copy.is_ours:
                 salt = blake2b(copy.target_version.encode(), digest_size=4).digest()
                 version_id = make_id(stamp, int.from_bytes(salt))
-            planned.append((stamp, version_id, copy))
+            imports.append((stamp, version_id, copy))
         # Import newest first, so that an older version never becomes current.
-        for stamp, version_id, copy in sorted(planned, reverse=True):
+        for stamp, version_id, copy in sorted(imports, reverse=True):
             await self._fetch_one(key, copy, version_id, stamp)
 
     async def _fetch_one(self, key: str, copy: Copy, version_id: str, stamp: int) -> None:
-        held = await self.source.read_one(WantedFile(key), version_id)
+        original = await self.source.read_one(WantedFile(key), version_id)
         # Clock skew between sites makes the order of near-simultaneous writes uncertain.
         margin = 0 if copy.is_ours else (TIME_MARGIN_MS + abs(self.guard.offset_ms)) << LOGICAL_BITS
-        is_same = not held.version.deleted and held.version.etag == copy.etag
-        if version_id == NULL and _is_taken(held, stamp - margin) and not is_same:
+        is_same = not original.version.deleted and original.version.etag == copy.etag
+        if version_id == NULL and _is_taken(original, stamp - margin) and not is_same:
             # Both sides have changed the file, so both contents are kept.
-            written = datetime.fromtimestamp(wall_ms_of(stamp) / 1000, UTC)
-            name = check_key(
-                f"{key}.from-mirror-{written:%Y%m%dT%H%M%S}.{written.microsecond // 1000:03}Z"
+            written_at = datetime.fromtimestamp(wall_ms_of(stamp) / 1000, UTC)
+            conflict_key = check_key(
+                f"{key}.from-mirror-{written_at:%Y%m%dT%H%M%S}.{written_at.microsecond // 1000:03}Z"
             )
-            held = await self.source.read_one(WantedFile(name), NULL)
-        if _is_taken(held, stamp):
+            original = await self.source.read_one(WantedFile(conflict_key), NULL)
+        if _is_taken(original, stamp):
             return
         if copy.is_marker:
             marker = Upload(body=BufferedBody(b""), meta={DELETE_MARKER: ""}, is_plain=True)
-            await self._store(held, marker, stamp, "")
+            await self._store(original, marker, stamp, "")
             return
         target = self.uploader.target
         head = await target.head(key, copy.target_version)
@@ -95,35 +95,39 @@ class Fetcher:
                 key=b"" if ENCRYPTION in head.headers else None,
             )
             etag = etag_in(head)
-            await self._store(held, upload, stamp, etag if _ETAG.fullmatch(etag) else None)
+            await self._store(original, upload, stamp, etag if _ETAG.fullmatch(etag) else None)
 
-    async def _store(self, held: Original, upload: Upload, stamp: int, etag: str | None) -> None:
-        assert held.found is not None
+    async def _store(
+        self, original: Original, upload: Upload, stamp: int, etag: str | None
+    ) -> None:
+        assert original.found is not None
         coordinator = self.source.coordinator
         bucket = self.source.bucket
         # Preserve any client write made since the read.
-        context = None if bucket.properties.conflicts == "latest" else held.found.record.context
-        key = record_key(held.key, held.id)
+        context = None if bucket.properties.conflicts == "latest" else original.found.record.context
+        key = record_key(original.key, original.id)
         with VersionImport(coordinator, bucket, key.encode(), STRICT) as target:
             draft = with_author(await target.receive(upload), MIRROR)
             etag = draft.etag if etag is None else etag
             await target.commit(replace(draft, stamp=stamp, etag=etag), context)
         await self.source.announce(stamp)
-        if (await self.source.read_one(WantedFile(held.key), held.id)).version.stamp != stamp:
+        if (
+            await self.source.read_one(WantedFile(original.key), original.id)
+        ).version.stamp != stamp:
             raise DeliveryFailed("The source file changed while its copy was being fetched.")
 
 
-def _is_taken(held: Original, stamp: int) -> bool:
-    return held.known.stamp is not None and held.known.stamp >= stamp
+def _is_taken(original: Original, stamp: int) -> bool:
+    return original.known.stamp is not None and original.known.stamp >= stamp
 
 
 def _meta_in(head: TargetResponse) -> dict[str, str]:
     """Return the headers of a copy in the form of `Version.meta`."""
     meta = {}
-    start = META.decode()
-    for name, text in decoded_headers(head).items():
-        if name.startswith(start):
-            meta[name.removeprefix(start)] = text
+    prefix = META.decode()
+    for name, value in decoded_headers(head).items():
+        if name.startswith(prefix):
+            meta[name.removeprefix(prefix)] = value
         elif name.encode() in STORED:
-            meta[HTTP_HEADER_PREFIX + name] = text
+            meta[HTTP_HEADER_PREFIX + name] = value
     return meta

@@ -36,19 +36,24 @@ class Mismatch(NamedTuple):
     """Size of the version that the target rejected, or None for other failures."""
 
 
-def join_mismatches(one: Mismatch | None, other: Mismatch) -> Mismatch:
+def join_mismatches(first: Mismatch | None, second: Mismatch) -> Mismatch:
     """Merge the mismatches of two versions of a file. Unresolved ones take precedence."""
-    if one is None:
-        return other
+    if first is None:
+        return second
 
-    def weight(each: Mismatch) -> tuple[bool, ...]:
-        is_left = not each.is_repaired and each.difference != "kept"
-        return each.difference == "failed", each.is_held, is_left, each.is_repaired
+    def precedence(mismatch: Mismatch) -> tuple[bool, ...]:
+        is_unresolved = not mismatch.is_repaired and mismatch.difference != "kept"
+        return (
+            mismatch.difference == "failed",
+            mismatch.is_held,
+            is_unresolved,
+            mismatch.is_repaired,
+        )
 
-    return max(one, other, key=weight)._replace(
-        is_due=one.is_due or other.is_due,
-        risk=max(one.risk, other.risk),
-        at_risk=one.at_risk + other.at_risk,
+    return max(first, second, key=precedence)._replace(
+        is_due=first.is_due or second.is_due,
+        risk=max(first.risk, second.risk),
+        at_risk=first.at_risk + second.at_risk,
     )
 
 

@@ -24,7 +24,7 @@ from dynamo.kernel.model.names import check_key
 
 @attrs.define
 class ListedPair:
-    """The source (`here`) and target (`there`) listing entries for one key."""
+    """The source and target listing entries for one key."""
 
     here: list[FileVersion] = attrs.field(factory=list)
     """Source versions, newest first."""
@@ -32,41 +32,49 @@ class ListedPair:
     there: list[Listed] = attrs.field(factory=list)
 
     def wanted(self, key: str, *, is_missed: bool = False) -> WantedFile:
-        ids = frozenset(each.id or NULL for each in self.there)
-        return WantedFile(key, target_versions=ids, is_missed=is_missed)
+        version_ids = frozenset(entry.id or NULL for entry in self.there)
+        return WantedFile(key, target_versions=version_ids, is_missed=is_missed)
 
     def may_differ(self, guard: OverwriteGuard, now_ms: int) -> bool:
         """Return True if the listings suggest a difference that the audit must examine."""
-        own = [each.version for each in self.here if not each.is_delete_marker]
-        current = own[0] if own and not self.here[0].is_delete_marker else None
-        top = max(self.there, key=lambda each: (each.is_latest, each.modified), default=None)
+        versions = [version.version for version in self.here if not version.is_delete_marker]
+        current = versions[0] if versions and not self.here[0].is_delete_marker else None
+        latest_copy = max(
+            self.there, key=lambda entry: (entry.is_latest, entry.modified), default=None
+        )
         if self._lacks_versions(guard, now_ms):
             return True
-        if top is None:
-            return bool(own)
+        if latest_copy is None:
+            return bool(versions)
         if len(self.there) > len(self.here) and (guard.spots or guard.deletes == "all"):
             return True
         if current is None:
-            return not top.is_marker and (guard.deletes != "none" or bool(guard.spots))
-        if top.is_marker or (top.etag and top.size != current.size):
+            return not latest_copy.is_marker and (guard.deletes != "none" or bool(guard.spots))
+        if latest_copy.is_marker or (latest_copy.etag and latest_copy.size != current.size):
             return True
-        if top.etag != current.etag and len(top.etag) == len(current.etag):
+        if latest_copy.etag != current.etag and len(latest_copy.etag) == len(current.etag):
             return True
-        if not modified_ms(top):
+        if not modified_ms(latest_copy):
             return False
-        time_ms = modified_ms(top) - guard.offset_ms
+        time_ms = modified_ms(latest_copy) - guard.offset_ms
         is_in_spot = any(spot.after_ms < time_ms + TIME_MARGIN_MS for spot in guard.spots)
         is_older = time_ms + TIME_MARGIN_MS < wall_ms_of(current.stamp)
-        return is_older or (is_in_spot and top.etag != current.etag)
+        return is_older or (is_in_spot and latest_copy.etag != current.etag)
 
     def _lacks_versions(self, guard: OverwriteGuard, now_ms: int) -> bool:
         """Return True if the target lacks versions that its lifecycle rules cannot have expired."""
         if self.there and not self.there[0].id:
             return False
-        times = (modified_ms(each) - guard.offset_ms for each in self.there)
-        since_ms = min([*times, now_ms - EXPIRY_MIN_MS])
-        copied = [v for v in self.here if guard.deletes != "none" or not v.is_delete_marker]
-        return sum(wall_ms_of(each.stamp) >= since_ms for each in copied) > len(self.there)
+        copy_times = (modified_ms(entry) - guard.offset_ms for entry in self.there)
+        since_ms = min([*copy_times, now_ms - EXPIRY_MIN_MS])
+        copied_versions = [
+            version
+            for version in self.here
+            if guard.deletes != "none" or not version.is_delete_marker
+        ]
+        return sum(wall_ms_of(version.stamp) >= since_ms for version in copied_versions) > len(
+            self.there
+        )
 
 
 class PairedPage(NamedTuple):
@@ -89,8 +97,8 @@ async def read_page(replicator: Replicator, after: str) -> PairedPage:
     copies, has_more = await target.list_page(prefix, (after, ""), with_versions=with_versions)
     while has_more and with_versions and copies[0].key == copies[-1].key:
         cursor = copies[-1].key, copies[-1].id
-        more, has_more = await target.list_page(prefix, cursor, with_versions=True)
-        copies += more
+        more_copies, has_more = await target.list_page(prefix, cursor, with_versions=True)
+        copies += more_copies
         if len(copies) > VERSIONS_MAX:
             break
     originals = await list_file_versions(
@@ -103,20 +111,22 @@ async def read_page(replicator: Replicator, after: str) -> PairedPage:
         options=STRICT,
     )
     # Both listings are complete only up to the lower of their ends.
-    ends = [originals.next[0]] if originals.next else []
-    names = sorted({each.key for each in copies if each.key > after})
-    if has_more and names:
-        ends.append(names[-2] if with_versions and len(names) > 1 else names[-1])
-    last = min(ends, default=None)
+    end_keys = [originals.next[0]] if originals.next else []
+    target_keys = sorted({copy.key for copy in copies if copy.key > after})
+    if has_more and target_keys:
+        end_keys.append(
+            target_keys[-2] if with_versions and len(target_keys) > 1 else target_keys[-1]
+        )
+    last_key = min(end_keys, default=None)
     files: dict[str, ListedPair] = defaultdict(ListedPair)
     for version in originals.versions:
         files[version.key].here.append(version)
     for copy in copies:
         if copy.key > after and copy.key.startswith(prefix):
             files[copy.key].there.append(copy)
-    keys = sorted(key for key in files if last is None or key <= last)
-    named = {key: files[key] for key in keys if _is_valid_key(key)}
-    return PairedPage(named, [key for key in keys if key not in named], last)
+    keys = sorted(key for key in files if last_key is None or key <= last_key)
+    valid_files = {key: files[key] for key in keys if _is_valid_key(key)}
+    return PairedPage(valid_files, [key for key in keys if key not in valid_files], last_key)
 
 
 def _is_valid_key(key: str) -> bool:

@@ -33,43 +33,43 @@ def describe_head(head: TargetResponse, sender: str) -> Copy:
     return _with_label(copy, (label_in(head), sender_in(head)), sender)
 
 
-def describe_listed(listed: Listed, label: tuple[str, str], sender: str) -> Copy:
+def describe_listed(entry: Listed, label: tuple[str, str], sender: str) -> Copy:
     """Parse a target listing entry. `label` holds the copy's source version and bucket ids."""
-    copy = Copy(listed.etag, 0, modified_ms(listed), False, NULL, listed.id, listed.is_marker)
+    copy = Copy(entry.etag, 0, modified_ms(entry), False, NULL, entry.id, entry.is_marker)
     return _with_label(copy, label, sender)
 
 
 def _with_label(copy: Copy, label: tuple[str, str], sender: str) -> Copy:
-    text = label[0]
+    source_id = label[0]
     is_ours = not sender or label[1] in ("", sender)
-    if found := _NULL_LABEL.fullmatch(text):
-        return copy._replace(stamp=int(found[1], 16), is_ours=is_ours)
-    if is_id(text) and text != NULL:
-        return copy._replace(stamp=stamp_of(text), is_ours=is_ours, id=text)
+    if match := _NULL_LABEL.fullmatch(source_id):
+        return copy._replace(stamp=int(match[1], 16), is_ours=is_ours)
+    if is_id(source_id) and source_id != NULL:
+        return copy._replace(stamp=stamp_of(source_id), is_ours=is_ours, id=source_id)
     return copy
 
 
-def time_in(answer: TargetResponse, header: bytes) -> int:
+def time_in(response: TargetResponse, header: bytes) -> int:
     """Parse an HTTP date header to Unix milliseconds, or return 0."""
     with suppress(ValueError, OverflowError):
-        text = answer.headers.get(header, b"").decode("latin-1")
-        return int(parsedate_to_datetime(text).timestamp() * 1000)
+        value = response.headers.get(header, b"").decode("latin-1")
+        return int(parsedate_to_datetime(value).timestamp() * 1000)
     return 0
 
 
-def modified_ms(listed: Listed) -> int:
+def modified_ms(entry: Listed) -> int:
     """Return a listing entry's LastModified in Unix milliseconds, or 0."""
     with suppress(ValueError, OverflowError):
-        return round(datetime.fromisoformat(listed.modified).timestamp() * 1000)
+        return round(datetime.fromisoformat(entry.modified).timestamp() * 1000)
     return 0
 
 
 def size_in(head: TargetResponse) -> int:
     """Return a HEAD response's Content-Length. Raise `DeliveryFailed` if the file is missing."""
-    text = head.headers.get(b"content-length", b"")
-    if head.status != 200 or not text.isdigit():
+    content_length = head.headers.get(b"content-length", b"")
+    if head.status != 200 or not content_length.isdigit():
         raise DeliveryFailed("The copy no longer exists, or the target did not report its size.")
-    return int(text)
+    return int(content_length)
 
 
 async def read_copy(
@@ -81,12 +81,12 @@ async def read_copy(
     for start in range(0, size, PIECE_BYTES):
         stop = min(start + PIECE_BYTES, size)
         headers = {b"range": b"bytes=%d-%d" % (start, stop - 1)} if size > PIECE_BYTES else {}
-        answer = await target.ask("GET", key, query, headers=headers)
-        if len(answer.body) != stop - start or etag_in(answer) not in ("", etag_in(head)):
+        response = await target.ask("GET", key, query, headers=headers)
+        if len(response.body) != stop - start or etag_in(response) not in ("", etag_in(head)):
             raise DeliveryFailed(
                 "The target copy changed while it was being read, or is truncated."
             )
-        yield answer.body
+        yield response.body
 
 
 @attrs.define(eq=False)
@@ -104,19 +104,22 @@ class ContentCheck:
         if key_kind(original.version) == "customer":
             self.unread += 1
             return ""
-        loaded = await self.source.load(original)
-        if loaded.version.deleted or loaded.version.place != original.version.place:
+        loaded_original = await self.source.load(original)
+        if (
+            loaded_original.version.deleted
+            or loaded_original.version.place != original.version.place
+        ):
             raise DeliveryFailed("The file changed during the comparison.")
         head = await self.target.head(original.key, target_version)
-        size = loaded.version.size
+        size = loaded_original.version.size
         if size_in(head) != size:
             return "The size differs."
         async with (
-            aclosing(self.source.stream(loaded, 0, size)) as own,
-            aclosing(read_copy(self.target, original.key, target_version, head)) as pieces,
+            aclosing(self.source.stream(loaded_original, 0, size)) as source_pieces,
+            aclosing(read_copy(self.target, original.key, target_version, head)) as target_pieces,
         ):
-            local = StreamedBody(own, size)
-            async for piece in pieces:
-                if piece != await local.read(len(piece)):
+            source_body = StreamedBody(source_pieces, size)
+            async for piece in target_pieces:
+                if piece != await source_body.read(len(piece)):
                     return "The content differs."
         return ""

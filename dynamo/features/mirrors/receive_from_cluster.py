@@ -104,7 +104,7 @@ class OfferReceiver:
     async def _reply(self, offer: Offer) -> Reply:
         # Prevent tombstone purging between the read and the write.
         in_flight = self.coordinator.replicas.in_flight
-        since = in_flight.enter()
+        epoch = in_flight.enter()
         try:
             check_offer(offer, self.coordinator.wall_ms())
             for action in list_actions(offer):
@@ -113,7 +113,9 @@ class OfferReceiver:
             if is_version and not versioning_of(self.bucket.properties):
                 raise bad_offer("The target bucket is unversioned.")
             if not can_lock(self.bucket.properties):
-                offer = replace(offer, notes=tuple(n for n in offer.notes if n.name not in LOCKS))
+                offer = replace(
+                    offer, notes=tuple(note for note in offer.notes if note.name not in LOCKS)
+                )
             reply = await self._take(offer)
             if offer.content_id and reply.verdict != "wants" and not self.request.is_trial:
                 await self._end_uploads(offer)
@@ -121,76 +123,84 @@ class OfferReceiver:
         except DynamoError as error:
             return Reply("refused", reason=str(error))
         finally:
-            in_flight.leave(since)
+            in_flight.leave(epoch)
 
     async def _take(self, offer: Offer) -> Reply:
-        found = await self.coordinator.get(
+        read_result = await self.coordinator.get(
             self.bucket.name, offer.key, options=STRICT, version_id=offer.version_id
         )
-        held = next(iter(found.record.newest().versions), None)
+        local = next(iter(read_result.record.newest().versions), None)
         site = self.request.site
-        self._authorize(offer, list_actions(offer), held)
-        step = judge(held, offer, site)
-        state = Reply("has") if held is None else describe_held(held, offer, site)
-        state = replace(state, has_mirrors=_has_mirrors(self.bucket))
-        if step == "nothing" or (offer.is_deleted and held is None and not offer.stamp):
-            return state
+        self._authorize(offer, list_actions(offer), local)
+        step = judge(local, offer, site)
+        reply = Reply("has") if local is None else describe_held(local, offer, site)
+        reply = replace(reply, has_mirrors=_has_mirrors(self.bucket))
+        if step == "nothing" or (offer.is_deleted and local is None and not offer.stamp):
+            return reply
         if step == "keep newer":
-            return replace(state, verdict="newer")
+            return replace(reply, verdict="newer")
         if self.request.is_trial:
-            return replace(state, verdict="wants")
-        if held is not None and not held.deleted:
-            has_mirrors = bool(state.has_mirrors)
-            if step == "replace" and needs_confirmation(held, offer, site, has_mirrors=has_mirrors):
-                return replace(state, verdict="asks")
-            self._require_unlocked(held, offer, is_kept=step == "join notes")
+            return replace(reply, verdict="wants")
+        if local is not None and not local.deleted:
+            has_mirrors = bool(reply.has_mirrors)
+            if step == "replace" and needs_confirmation(
+                local, offer, site, has_mirrors=has_mirrors
+            ):
+                return replace(reply, verdict="asks")
+            self._require_unlocked(local, offer, is_kept=step == "join notes")
             is_kept_by_put = versioning_of(self.bucket.properties) == "Enabled"
             if step == "replace" and (is_kept_by_put or offer.version_id != NULL):
-                self._authorize(offer, ["DeleteObjectVersion"], held)
+                self._authorize(offer, ["DeleteObjectVersion"], local)
         if step == "join notes":
-            assert held is not None
-            await self._merge_attributes(held, offer, found)
+            assert local is not None
+            await self._merge_attributes(local, offer, read_result)
         elif offer.content_id:
-            upload_id, lacking = await self._find_upload(offer)
-            if lacking:
-                return replace(state, verdict="wants", upload_id=upload_id, lacking=lacking)
-            await self._replace(held, offer, await self._read_pieces(offer, upload_id))
+            upload_id, missing_parts = await self._find_upload(offer)
+            if missing_parts:
+                return replace(reply, verdict="wants", upload_id=upload_id, lacking=missing_parts)
+            await self._replace(local, offer, await self._read_pieces(offer, upload_id))
         elif offer.is_deleted or DELETE_MARKER in offer.meta:
-            for_good = offer.version_id if offer.is_deleted and offer.version_id != NULL else ""
-            with self.deleting(self.bucket.name, offer.key, for_good):
-                await self._replace(held, offer, BufferedBody(offer.body or b""))
+            purged_id = offer.version_id if offer.is_deleted and offer.version_id != NULL else ""
+            with self.deleting(self.bucket.name, offer.key, purged_id):
+                await self._replace(local, offer, BufferedBody(offer.body or b""))
         elif offer.body is not None:
-            await self._replace(held, offer, BufferedBody(offer.body))
+            await self._replace(local, offer, BufferedBody(offer.body))
         else:
-            return replace(state, verdict="wants")
-        return replace(state, verdict="stored")
+            return replace(reply, verdict="wants")
+        return replace(reply, verdict="stored")
 
-    def _authorize(self, offer: Offer, actions: list[str], held: Version | None) -> None:
+    def _authorize(self, offer: Offer, actions: list[str], local: Version | None) -> None:
         arguments = describe_attributes({note.name: note.text for note in offer.notes})
         arguments = replace(arguments, version_id=offer.version_id)
-        stored = None if held is None else ObjectPermissions(None, tags_of(held))
+        permissions = None if local is None else ObjectPermissions(None, tags_of(local))
         for action in actions:
-            self.access.require(action, self.bucket.name, offer.key, stored, arguments)
+            self.access.require(action, self.bucket.name, offer.key, permissions, arguments)
 
-    def _require_unlocked(self, held: Version, offer: Offer, *, is_kept: bool) -> None:
+    def _require_unlocked(self, local: Version, offer: Offer, *, is_kept: bool) -> None:
         """Reject an offer that would delete a locked version or shorten its retention."""
         now_ms = self.coordinator.wall_ms()
         if is_kept:
-            old = retention_of(held)
-            new = retention_of(held.change(b"", offer.notes))
-            if not can_change(old, new, now_ms, bypass=False):
+            old_retention = retention_of(local)
+            new_retention = retention_of(local.change(b"", offer.notes))
+            if not can_change(old_retention, new_retention, now_ms, bypass=False):
                 raise bad_offer("The retention of the copy cannot be shortened.")
-        elif why := why_locked(held, now_ms, bypass=False):
-            raise bad_offer(f"The target copy cannot be replaced. {why}")
+        elif reason := why_locked(local, now_ms, bypass=False):
+            raise bad_offer(f"The target copy cannot be replaced. {reason}")
 
-    async def _merge_attributes(self, held: Version, offer: Offer, found: ReadResult) -> None:
-        notes = attributes_for(offer, self.request.site, held.stamp, self._now())
-        has_copies = held.chunks and not held.coded
-        body = self.coordinator.contents.stored(found, held) if has_copies else BufferedBody(b"")
-        await self._write(offer, body, lambda draft: held.change(draft.write, notes))
+    async def _merge_attributes(
+        self, local: Version, offer: Offer, read_result: ReadResult
+    ) -> None:
+        notes = attributes_for(offer, self.request.site, local.stamp, self._now())
+        has_copies = local.chunks and not local.coded
+        body = (
+            self.coordinator.contents.stored(read_result, local)
+            if has_copies
+            else BufferedBody(b"")
+        )
+        await self._write(offer, body, lambda draft: local.change(draft.write, notes))
 
-    async def _replace(self, held: Version | None, offer: Offer, body: _Content) -> None:
-        stamp = stamp_for(held, offer)
+    async def _replace(self, local: Version | None, offer: Offer, body: _Content) -> None:
+        stamp = stamp_for(local, offer)
         meta = dict(offer.meta)
         meta.pop(RESTORED, None)  # The content is stored again, so it counts towards the quota.
         sender = decode_author(self.access.author()) or Author(MIRROR)
@@ -207,9 +217,9 @@ class OfferReceiver:
             require_allowed(self.bucket, meta[KEY_META].encode())
 
         def finish(draft: Version) -> Version:
-            if offer.is_deleted and held is not None and stamp == held.stamp:
+            if offer.is_deleted and local is not None and stamp == local.stamp:
                 # A removal takes effect only if it carries the version's object locks.
-                draft = held.removal(draft.write, self._now())
+                draft = local.removal(draft.write, self._now())
             return replace(
                 draft,
                 stamp=stamp,
@@ -235,19 +245,19 @@ class OfferReceiver:
 
     async def _require_quota(self, offer: Offer) -> None:
         limit = self.bucket.properties.max_bytes
-        more = len(offer.body or b"")
+        added_bytes = len(offer.body or b"")
         if (
             limit is not None
-            and more
-            and await excess(self.coordinator.totals, self.bucket, more) > 0
+            and added_bytes
+            and await excess(self.coordinator.totals, self.bucket, added_bytes) > 0
         ):
             raise BucketFull(self.bucket.name, limit)
 
     def _default_lock(self, offer: Offer) -> Documents:
         """Return the bucket's default retention if the offered version has no retention."""
         default = default_retention(self.bucket.properties)
-        has_own = any(note.name == RETENTION for note in offer.notes)
-        if default is None or has_own or DELETE_MARKER in offer.meta:
+        has_retention = any(note.name == RETENTION for note in offer.notes)
+        if default is None or has_retention or DELETE_MARKER in offer.meta:
             return ()
         return (Document(RETENTION, 0, default.begin(self.coordinator.wall_ms()).encode()),)
 
@@ -256,17 +266,17 @@ class OfferReceiver:
 
     async def _end_uploads(self, offer: Offer, sparing: str = "") -> None:
         """Abort the sender's multipart uploads of this version, except ids ending in `sparing`."""
-        own = _digest(self.request.site, offer.version_id)
+        sender_digest = _digest(self.request.site, offer.version_id)
         for upload_id in await self._parts_of(offer).list_uploads():
-            if own in upload_id and not (sparing and upload_id.endswith(sparing)):
+            if sender_digest in upload_id and not (sparing and upload_id.endswith(sparing)):
                 await remove_upload(self.coordinator, self.bucket.name, offer.key, upload_id)
 
     async def _find_upload(self, offer: Offer) -> tuple[str, tuple[int, ...]]:
         """Start or resume the offer's multipart upload. Return its id and missing part numbers."""
-        name = _digest(self.request.site, offer.version_id) + _digest(offer.content_id)
-        await self._end_uploads(offer, sparing=name)
-        upload_id, stored = await self._parts_of(offer).resume(name, checks_quota=True)
-        return upload_id, tuple(sorted({*range(1, offer.pieces + 1)} - {*stored}))
+        upload_name = _digest(self.request.site, offer.version_id) + _digest(offer.content_id)
+        await self._end_uploads(offer, sparing=upload_name)
+        upload_id, stored_parts = await self._parts_of(offer).resume(upload_name, checks_quota=True)
+        return upload_id, tuple(sorted({*range(1, offer.pieces + 1)} - {*stored_parts}))
 
     async def _read_pieces(self, offer: Offer, upload_id: str) -> list[Version]:
         pieces = await self._parts_of(offer).read(upload_id, offer.pieces)

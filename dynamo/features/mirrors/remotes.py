@@ -52,23 +52,23 @@ class Remotes:
         if session_token:
             self.buckets.require_version(DEDUPLICATED_RETRIES, "Temporary keys need release 0.4")
             secret += _TOKEN_SEPARATOR + session_token
-        sealed = await self.sealing.seal(remote.url, secret)
-        return msgspec.structs.replace(remote, secret=sealed)
+        sealed_secret = await self.sealing.seal(remote.url, secret)
+        return msgspec.structs.replace(remote, secret=sealed_secret)
 
     def secret_of(self, remote: Remote) -> StoreKey:
         """Return a remote's credentials. Raise `NotReady` if this node cannot decrypt them."""
         if not remote.secret:
             return StoreKey(remote.key_id, "")
-        if (text := self.sealing.unseal(remote.url, remote.secret)) is not None:
-            secret, _, session_token = text.partition(_TOKEN_SEPARATOR)
+        if (plaintext := self.sealing.unseal(remote.url, remote.secret)) is not None:
+            secret, _, session_token = plaintext.partition(_TOKEN_SEPARATOR)
             return StoreKey(remote.key_id, secret, session_token)
         raise NotReady(f"This node cannot decrypt the key for {remote.url}.")
 
     async def store(self, name: str, remote: Remote) -> None:
         """Add a remote, or replace the one with this name. Raises `QuorumNotMet`."""
         self.buckets.require_version(HOSTS_AND_FEEDS, "Mirrors need release 0.3")
-        content = BucketProperties(entry=msgspec.msgpack.encode(remote))
-        await self.buckets.make(REMOTE_PREFIX + name, content, change=True)
+        properties = BucketProperties(entry=msgspec.msgpack.encode(remote))
+        await self.buckets.make(REMOTE_PREFIX + name, properties, change=True)
 
     async def remove(self, name: str) -> None:
         """Delete a remote if it exists. Raises `QuorumNotMet`."""

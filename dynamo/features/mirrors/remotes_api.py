@@ -101,7 +101,7 @@ class RemotesApi:
         """List the remotes that mirrors can replicate to."""
         read_query(request, NO_PARAMETERS)
         remotes = self.mirrors.remotes.all()
-        return json_answer(_Remotes([_describe(*each) for each in remotes.items()]))
+        return json_answer(_Remotes([_describe(*named_remote) for named_remote in remotes.items()]))
 
     @app.route("/v1/remotes/<name>", methods=["PUT"])
     @describe(
@@ -113,8 +113,8 @@ class RemotesApi:
     )
     async def put_remote(self, request: Request, name: str) -> Answer:
         """Create or update a remote."""
-        wanted = await read_json(request, _NewRemote, BODY_BYTES_MAX)
-        return await self._store(check_remote_name(name), wanted)
+        params = await read_json(request, _NewRemote, BODY_BYTES_MAX)
+        return await self._store(check_remote_name(name), params)
 
     @app.route("/v1/remotes", methods=["POST"])
     @describe(
@@ -122,18 +122,18 @@ class RemotesApi:
     )
     async def post_remote(self, request: Request) -> Answer:
         """Create a remote with a name derived from `url` and `only_for`."""
-        wanted = await read_json(request, _NewRemote, BODY_BYTES_MAX)
-        return await self._store(name_target(wanted.url, wanted.only_for or ""), wanted)
+        params = await read_json(request, _NewRemote, BODY_BYTES_MAX)
+        return await self._store(name_target(params.url, params.only_for or ""), params)
 
-    async def _store(self, name: str, wanted: _NewRemote) -> Answer:
+    async def _store(self, name: str, params: _NewRemote) -> Answer:
         mirrors = self.mirrors
-        known = mirrors.remotes.all().get(name)
-        remote = await self._make_remote(wanted, known)
-        if wanted.only_for is not None:
-            bucket, _, target_bucket = wanted.only_for.partition("/")
+        existing_remote = mirrors.remotes.all().get(name)
+        remote = await self._make_remote(params, existing_remote)
+        if params.only_for is not None:
+            bucket, _, target_bucket = params.only_for.partition("/")
             source = await mirrors.coordinator.find_bucket(check_bucket(bucket))
-            remote = replace(remote, only_for=wanted.only_for, bucket_id=source.bucket_id)
-            route = name, check_target_bucket(target_bucket), check_prefix(wanted.prefix)
+            remote = replace(remote, only_for=params.only_for, bucket_id=source.bucket_id)
+            route = name, check_target_bucket(target_bucket), check_prefix(params.prefix)
             await mirrors.probe_route(source, route, remote)
         await mirrors.remotes.store(name, remote)
         return json_answer(_describe(name, remote))
@@ -146,43 +146,43 @@ class RemotesApi:
         await self.mirrors.remotes.remove(check_remote_name(name))
         return Answer(204, [])
 
-    async def _make_remote(self, wanted: _NewRemote, known: Remote | None) -> Remote:
-        """Validate the request, and return a new remote or an updated copy of `known`."""
+    async def _make_remote(self, params: _NewRemote, existing_remote: Remote | None) -> Remote:
+        """Validate the request, and return a new remote or an updated copy of `existing_remote`."""
         try:
-            url = parse_url(wanted.url)
+            url = parse_url(params.url)
         except ValueError as error:
             raise bad_mirror(f"The URL {error}.") from None
         if url.path != "/":
             raise bad_mirror(
                 "The URL of a remote must not have a path. Specify the target bucket in the mirror."
             )
-        ca = wanted.ca
+        ca = params.ca
         try:
             if ca:
                 ca = read_certificates(ca.encode())
                 read_authorities(ca)
         except ValueError as error:
             raise bad_mirror(f"ca {error}.") from None
-        old = known or Remote(url=url.origin)
+        old_remote = existing_remote or Remote(url=url.origin)
         remote = replace(
-            old,
+            old_remote,
             url=url.origin,
-            region=_named(wanted.region, old.region),
-            ca=_named(ca, old.ca),
-            bytes_per_s=_named(wanted.bytes_per_second, old.bytes_per_s) or 0,
+            region=_named(params.region, old_remote.region),
+            ca=_named(ca, old_remote.ca),
+            bytes_per_s=_named(params.bytes_per_second, old_remote.bytes_per_s) or 0,
         )
         if not re.fullmatch(r"[\w-]{1,64}", remote.region, re.ASCII):
             raise bad_mirror(
                 "A region may contain only letters, digits and hyphens, as in eu-west-1."
             )
-        if wanted.key_id is UNSET and not (wanted.secret or wanted.session_token):
-            if old.key_id and old.url != remote.url:
+        if params.key_id is UNSET and not (params.secret or params.session_token):
+            if old_remote.key_id and old_remote.url != remote.url:
                 raise bad_mirror("The stored key is not reused for a new URL. Give the key again.")
             return remote
-        key_id = _named(wanted.key_id, "")
-        _check_key(StoreKey(key_id, wanted.secret, wanted.session_token))
+        key_id = _named(params.key_id, "")
+        _check_key(StoreKey(key_id, params.secret, params.session_token))
         remote = replace(remote, key_id=key_id, secret=b"")
-        return await self.mirrors.remotes.with_secret(remote, wanted.secret, wanted.session_token)
+        return await self.mirrors.remotes.with_secret(remote, params.secret, params.session_token)
 
 
 def _check_key(key: StoreKey) -> None:
@@ -195,8 +195,8 @@ def _check_key(key: StoreKey) -> None:
         raise bad_mirror("secret or session_token contains an invalid character. Copy it again.")
 
 
-def _named(value: T | UnsetType, old: T) -> T:
-    return old if value is UNSET else value
+def _named(value: T | UnsetType, default: T) -> T:
+    return default if value is UNSET else value
 
 
 def _describe(name: str, remote: Remote) -> RemoteJson:

@@ -72,15 +72,15 @@ async def _probe_target(target: RemoteBucket, source: Bucket) -> Capabilities | 
 
     Raise `DeliveryFailed` if it is unusable.
     """
-    answer = await greet(target, RESOURCE)
-    if answer is None:
+    response = await greet(target, RESOURCE)
+    if response is None:
         return None
     local_ms = target.wall_ms()
-    now_ms = time_in(answer, b"date") or local_ms
+    now_ms = time_in(response, b"date") or local_ms
     try:
-        greeting = _greeting.decode(answer.body)
+        greeting = _greeting.decode(response.body)
     except (msgspec.MsgspecError, ValueError):
-        xml_in(answer)
+        xml_in(response)
         has_versions = await offers_versions(target, source)
         return Capabilities(
             site=OTHER_STORE, has_versions=has_versions, now_ms=now_ms, offset_ms=now_ms - local_ms
@@ -93,26 +93,29 @@ async def _probe_target(target: RemoteBucket, source: Bucket) -> Capabilities | 
     if wants_versions and not has_versions and can_merge:
         has_versions = await offers_versions(target, source)
     # The native protocol would bypass versioning or encryption that only the target has enabled.
-    does_more = has_versions > wants_versions or greeting.encrypts > (
+    has_extra_features = has_versions > wants_versions or greeting.encrypts > (
         default_key(source) is not None
     )
-    takes_offers = can_merge and (greeting.has_mirrors or not does_more)
-    now_ms = greeting.now_ms if takes_offers and greeting.now_ms else now_ms
+    is_native = can_merge and (greeting.has_mirrors or not has_extra_features)
+    now_ms = greeting.now_ms if is_native and greeting.now_ms else now_ms
     return Capabilities(
         site=greeting.site[:32],
         now_ms=now_ms,
         offset_ms=now_ms - local_ms,
         has_versions=has_versions,
-        greeting=greeting if takes_offers else None,
+        greeting=greeting if is_native else None,
     )
 
 
-def _explain_refusal(greeting: Greeting, name: str) -> str:
-    start = "The target bucket has mirrors itself, so replication could loop forever unless"
+def _explain_refusal(greeting: Greeting, bucket_name: str) -> str:
+    warning = "The target bucket has mirrors itself, so replication could loop forever unless"
     if not greeting.keeps_latest:
-        command = f"dynamo bucket set {name} --conflicts latest"
-        return f"{start} it uses last-write-wins. Run on the target: {command}"
-    return f"{start} the access key owns it. Run on the target: dynamo key allow KEY --owner {name}"
+        command = f"dynamo bucket set {bucket_name} --conflicts latest"
+        return f"{warning} it uses last-write-wins. Run on the target: {command}"
+    return (
+        f"{warning} the access key owns it. Run on the target: "
+        f"dynamo key allow KEY --owner {bucket_name}"
+    )
 
 
 async def prepare(
@@ -123,7 +126,7 @@ async def prepare(
     If the bucket was lost or replaced, its mirrors restart with a full scan.
     """
 
-    async def note(site: str) -> None:
+    async def record_site(site: str) -> None:
         now_ms = coordinator.wall_ms()
         edit = partial(
             record_target_id, destination=(remote, target.name), site=site, now_ms=now_ms
@@ -131,16 +134,16 @@ async def prepare(
         if edit((await coordinator.find_bucket(source.name)).properties):
             await coordinator.change_documents(source.name, edit)
 
-    found = await _probe_target(target, source)
-    if found is None:
+    capabilities = await _probe_target(target, source)
+    if capabilities is None:
         # Record the loss first, because a recreated bucket may look like the old one.
-        await note("")
+        await record_site("")
         await make_bucket(target, source)
-        found = await _probe_target(target, source)
-    if found is None:
+        capabilities = await _probe_target(target, source)
+    if capabilities is None:
         raise DeliveryFailed(f"The target did not create the bucket {target.name}.", is_down=True)
-    await note(found.site)
-    return found
+    await record_site(capabilities.site)
+    return capabilities
 
 
 @attrs.define(eq=False)
@@ -184,13 +187,13 @@ class Replicator:
         now_ms = self.coordinator.wall_ms()
         has_tombstones = self.bucket.properties.conflicts == "latest"
         # In a mixed-release cluster, target copies do not identify their source bucket.
-        is_sure = has_tombstones and findings.foreign_after_ms is not None
+        has_full_history = has_tombstones and findings.foreign_after_ms is not None
         return OverwriteGuard(
             spots=findings.spots,
             foreign_after_ms=findings.foreign_after_ms,
             drops_labels=capabilities.greeting is None and findings.keeps_labels is False,
             offset_ms=capabilities.offset_ms,
-            remembered_after_ms=now_ms - int(self.keep_s * 900) if is_sure else None,
+            remembered_after_ms=now_ms - int(self.keep_s * 900) if has_full_history else None,
             caught_up_ms=findings.caught_up_ms,
             is_stopped=findings.is_stopped,
         )
@@ -200,44 +203,44 @@ class Replicator:
         files: Sequence[WantedFile],
         task: SyncTask,
         guard: OverwriteGuard,
-        contents: ContentCheck | None = None,
+        comparer: ContentCheck | None = None,
         on_uploaded: Callable[[str], Awaitable[None]] | None = None,
     ) -> dict[str, Mismatch]:
         """Replicate or compare files, depending on `task`. Return the mismatches by key."""
         try:
-            return await self._copy(files, task, guard, contents, on_uploaded)
+            return await self._copy(files, task, guard, comparer, on_uploaded)
         except HandshakeOutdated:
-            return await self._copy(files, task, guard, contents, on_uploaded)
+            return await self._copy(files, task, guard, comparer, on_uploaded)
 
     async def _copy(
         self,
         files: Sequence[WantedFile],
         task: SyncTask,
         guard: OverwriteGuard,
-        contents: ContentCheck | None,
+        comparer: ContentCheck | None,
         on_uploaded: Callable[[str], Awaitable[None]] | None,
     ) -> dict[str, Mismatch]:
         capabilities = await self.find_capabilities()
         rules = mirrors_of(self.bucket.properties)
         by_rule: dict[MirrorRule, list[WantedFile]] = {}
-        for wanted in files:
-            by_rule.setdefault(choose_rule(self.mirror, rules, wanted.key), []).append(wanted)
-        found: dict[str, Mismatch] = {}
-        for rule, some in by_rule.items():
+        for file in files:
+            by_rule.setdefault(choose_rule(self.mirror, rules, file.key), []).append(file)
+        mismatches: dict[str, Mismatch] = {}
+        for rule, rule_files in by_rule.items():
             # In an unversioned bucket, a plain delete takes the place of a delete marker.
             is_plain = rule.deletes == "markers" and not versioning_of(self.bucket.properties)
             since_ms = max(rule.deletes_since_ms, self.mirror.deletes_since_ms)
-            own = attrs.evolve(
+            rule_guard = attrs.evolve(
                 guard,
                 deletes="all" if is_plain else rule.deletes,
                 deletes_since_ms=since_ms,
                 is_two_way=capabilities.greeting is not None and capabilities.greeting.has_mirrors,
             )
-            source = self._open_source(own, sends=task in ("follow", "repair"))
+            source = self._open_source(rule_guard, sends=task in ("follow", "repair"))
             sync: ClusterSync | S3Sync
             if capabilities.greeting is None:
-                tools = source, self._uploader, self._labels, self.copies_versions(capabilities)
-                sync = S3Sync(*tools, own, task, contents, on_uploaded)
+                arguments = source, self._uploader, self._labels, self.copies_versions(capabilities)
+                sync = S3Sync(*arguments, rule_guard, task, comparer, on_uploaded)
             else:
                 site = site_of(self.coordinator, self.bucket)
                 sync = ClusterSync(
@@ -246,16 +249,16 @@ class Replicator:
                     self.encryption,
                     site,
                     capabilities.greeting,
-                    own,
+                    rule_guard,
                     task,
-                    contents,
+                    comparer,
                 )
             try:
-                found |= await sync.copy(some)
+                mismatches |= await sync.copy(rule_files)
             except DeliveryFailed:
                 self._recheck_at = 0.0
                 raise
-        return found
+        return mismatches
 
     async def fetch(self, key: str, copies: Sequence[Copy], guard: OverwriteGuard) -> None:
         """Import versions of a file from the target. Raise `DynamoError` if any fails."""
@@ -283,12 +286,14 @@ class Replicator:
         if bucket.bucket_id != self.bucket.bucket_id:
             raise NotReady("The bucket was deleted and recreated.")
         now = self.target.clock.seconds()
-        is_old = is_fresh or now >= self._recheck_at
-        if self._capabilities is None or is_old or bucket != self.bucket:
+        is_stale = is_fresh or now >= self._recheck_at
+        if self._capabilities is None or is_stale or bucket != self.bucket:
             self._recheck_at = 0.0
             self.bucket = bucket
-            same = (m for m in mirrors_of(bucket.properties) if m.route == self.mirror.route)
-            self.mirror = next(same, self.mirror)
+            matching_rules = (
+                rule for rule in mirrors_of(bucket.properties) if rule.route == self.mirror.route
+            )
+            self.mirror = next(matching_rules, self.mirror)
             try:
                 self._capabilities = await prepare(
                     self.coordinator, bucket, self.mirror.remote, self.target

@@ -84,7 +84,9 @@ async def put(store: S3Store, call: S3Call) -> Answer:
         # A mirror reads files on behalf of its creator.
         call.access.require("MirrorFiles", call.bucket, mirror.prefix)
     now_ms = store.coordinator.wall_ms()
-    await change_configuration(store, call, lambda known: replace_mirrors(known, mirrors, now_ms))
+    await change_configuration(
+        store, call, lambda properties: replace_mirrors(properties, mirrors, now_ms)
+    )
     return Answer(200, [])
 
 
@@ -103,18 +105,18 @@ def _read_rule(
         _refuse_enabled(criteria, "SseKmsEncryptedObjects")
         _is_enabled(criteria.find("ReplicaModifications"))
     if not _is_enabled(rule.find("ExistingObjectReplication")):
-        why = "A mirror copies all files, so ExistingObjectReplication cannot be Disabled."
-        raise not_implemented(why)
+        reason = "A mirror copies all files, so ExistingObjectReplication cannot be Disabled."
+        raise not_implemented(reason)
     priority = child_text(rule, "Priority")
     rule_id = child_text(rule, "ID") or ""
     if len(rule_id) > _ID_CHARS_MAX or not re.fullmatch(r"-?[0-9]{1,10}", priority or "0"):
         raise invalid_argument("The ID is too long, or the Priority is not a number.")
-    remote, dest, arn = _read_destination(rule.find("Destination"), bucket, remotes)
+    remote, target_bucket, arn = _read_destination(rule.find("Destination"), bucket, remotes)
     prefix = check_prefix(_read_prefix(rule))
     return MirrorRule(
-        id=rule_id or make_mirror_id((remote, dest, prefix)),
+        id=rule_id or make_mirror_id((remote, target_bucket, prefix)),
         remote=remote,
-        bucket=dest,
+        bucket=target_bucket,
         prefix=prefix,
         is_enabled=_is_enabled(rule),
         priority=int(priority) if priority else None,
@@ -140,14 +142,14 @@ def _refuse_enabled(parent: Element, name: str) -> None:
 
 
 def _read_prefix(rule: Element) -> str:
-    found = rule.find("Filter")
-    if found is None:
+    rule_filter = rule.find("Filter")
+    if rule_filter is None:
         return child_text(rule, "Prefix") or ""
     if rule.find("Prefix") is not None:
         raise malformed_xml("A Rule cannot have both a Prefix and a Filter.")
-    if len(found) > 1:
+    if len(rule_filter) > 1:
         raise malformed_xml("A Filter cannot have both a Prefix and an And.")
-    return found.findtext(".//Prefix", "")
+    return rule_filter.findtext(".//Prefix", "")
 
 
 def _read_destination(
@@ -161,18 +163,23 @@ def _read_destination(
     if child_text(destination, "StorageClass") not in (None, "STANDARD"):
         raise not_implemented("Only the storage class STANDARD is supported.")
     arn = child_text(destination, "Bucket") or ""
-    found = _ARN.fullmatch(arn)
-    if found is None:
+    match = _ARN.fullmatch(arn)
+    if match is None:
         raise invalid_argument("Specify the Bucket as arn:dynamo:s3::REMOTE:BUCKET.")
-    dest = check_target_bucket(found[2])
-    named = found[1] or child_text(destination, "Account")
-    usable = [name for name, remote in remotes.items() if remote.is_for(bucket, dest)]
-    if named in usable:
-        return str(named), dest, arn if found[1] else ""
-    if len(usable) == 1 and not named:
-        return usable[0], dest, arn
-    advice = f"Use arn:dynamo:s3::REMOTE:{dest}, with one of these remotes: {', '.join(usable)}."
-    if not usable:
+    target_bucket = check_target_bucket(match[2])
+    remote_name = match[1] or child_text(destination, "Account")
+    usable_names = [
+        name for name, remote in remotes.items() if remote.is_for(bucket, target_bucket)
+    ]
+    if remote_name in usable_names:
+        return str(remote_name), target_bucket, arn if match[1] else ""
+    if len(usable_names) == 1 and not remote_name:
+        return usable_names[0], target_bucket, arn
+    advice = (
+        f"Use arn:dynamo:s3::REMOTE:{target_bucket}, with one of these remotes: "
+        f"{', '.join(usable_names)}."
+    )
+    if not usable_names:
         advice = "An operator can add one with: dynamo remote add NAME URL"
     raise invalid_request(f"{arn} names no remote that this bucket may use. {advice}")
 
@@ -218,10 +225,10 @@ async def take_offers(store: S3Store, call: S3Call) -> Answer:
     """Apply a batch of replicated versions and deletes, and return a result for each."""
     access = call.access
     access.require(_OWNER, call.bucket)
-    data = await read_document(store, call, REQUEST_BYTES_MAX, needs_digest=True)
+    body = await read_document(store, call, REQUEST_BYTES_MAX, needs_digest=True)
     access.confirm()
     try:
-        request = _offers.decode(data)
+        request = _offers.decode(body)
     except (msgspec.MsgspecError, ValueError, RecursionError):
         raise invalid_request("The body is not a valid replication request.") from None
     if len(request.offers) > OFFERS_MAX or not request.site.isalnum() or len(request.site) > 32:

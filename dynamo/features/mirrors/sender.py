@@ -34,8 +34,11 @@ from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.outcomes import results_in_batches
 
-PAUSE_S, FAST_PAUSE_S = 60.0, 1.0
-"""Delay between audit pages, in a normal round and in a fast round (as after startup)."""
+PAUSE_S = 60.0
+"""Delay between audit pages in a normal round."""
+
+FAST_PAUSE_S = 1.0
+"""Delay between audit pages in a fast round, as after startup."""
 
 STARTUP_PAGES = 8
 """Audit pages checked without delay at startup, before the mirror reports being up to date."""
@@ -137,25 +140,25 @@ class MirrorSender:
                 await deferLater(replicator.target.clock, 1.0)
                 capabilities = await replicator.find_capabilities(is_fresh=True)
             # The watermark read here covers everything that arrived before the probe above.
-            announced_ms = await replicator.stored.load_announced_ms()
+            watermark_ms = await replicator.stored.load_announced_ms()
             self._findings = await replicator.stored.load_findings()
-            self._begin(capabilities, announced_ms)
+            self._begin(capabilities, watermark_ms)
         has_changed = self._record_protocol(capabilities)
         if has_changed or not self._is_open:
             await self._save()
             self._is_open = True
 
-    def _begin(self, capabilities: Capabilities, announced_ms: int) -> None:
+    def _begin(self, capabilities: Capabilities, watermark_ms: int) -> None:
         findings = self._findings
         mirror = self.replicator.mirror
-        is_new = not announced_ms and bool(mirror.deletes_since_ms)
+        is_new = not watermark_ms and bool(mirror.deletes_since_ms)
         if is_new and capabilities.greeting is not None and capabilities.greeting.has_mirrors:
             # Target writes made after the mirror was added do not count as conflicts.
-            added = BlindSpot(0, mirror.deletes_since_ms + capabilities.offset_ms - SKEW_MS)
-            findings.spots = add_spot(findings.spots, added)
-            announced_ms = 1
+            initial_spot = BlindSpot(0, mirror.deletes_since_ms + capabilities.offset_ms - SKEW_MS)
+            findings.spots = add_spot(findings.spots, initial_spot)
+            watermark_ms = 1
         if findings.foreign_after_ms is not None or is_new:
-            findings.spots = add_spot(findings.spots, BlindSpot(announced_ms, capabilities.now_ms))
+            findings.spots = add_spot(findings.spots, BlindSpot(watermark_ms, capabilities.now_ms))
         self._begin_round()
         if findings.resumed_ms != mirror.resumed_ms:
             findings.resumed_ms = mirror.resumed_ms
@@ -182,10 +185,10 @@ class MirrorSender:
         return True
 
     async def _save(self) -> None:
-        encoded = msgspec.json.encode(self._findings)
-        if encoded != self._saved:
+        encoded_findings = msgspec.json.encode(self._findings)
+        if encoded_findings != self._saved:
             await self.replicator.stored.save_findings(self._findings)
-            self._saved = encoded
+            self._saved = encoded_findings
 
     # Sending.
 
@@ -193,36 +196,46 @@ class MirrorSender:
         """Replicate these files, skipping conflicts. Raise `FilesFailed` if any fail."""
         await self.check()
         files = [
-            WantedFile(each.key, each.time_ms, each.version, is_missed=each.order == _MISSED)
-            for each in changes
+            WantedFile(
+                change.key, change.time_ms, change.version, is_missed=change.order == _MISSED
+            )
+            for change in changes
         ]
-        failed = {
+        failures = {
             key: FileFailure(mismatch.reason, mismatch.refused_bytes)
             for key, mismatch in (await self._copy(files, "follow")).items()
             if mismatch.difference == "failed"
         }
-        if failed:
-            raise FilesFailed(failed)
+        if failures:
+            raise FilesFailed(failures)
 
     async def _copy(self, files: Sequence[WantedFile], task: SyncTask) -> dict[str, Mismatch]:
         """Replicate or compare files, apply the operator's decision, and record conflicts."""
         replicator = self.replicator
         findings = self._findings
         guard = await replicator.make_guard(findings)
-        found = await replicator.copy(files, task, guard, on_uploaded=self._read_back)
-        decided = [w for w in files if w.key in found and self._is_decided(found[w.key], guard)]
-        decisions = (self._resolve_conflict(w, found[w.key], guard) for w in decided)
-        for wanted, left in zip(decided, await results_in_batches(decisions, AT_ONCE), strict=True):
-            found[wanted.key] = left or Mismatch("different", is_repaired=True)
+        mismatches = await replicator.copy(files, task, guard, on_uploaded=self._read_back)
+        decided_files = [
+            file
+            for file in files
+            if file.key in mismatches and self._is_decided(mismatches[file.key], guard)
+        ]
+        decisions = (
+            self._resolve_conflict(file, mismatches[file.key], guard) for file in decided_files
+        )
+        for file, remaining_mismatch in zip(
+            decided_files, await results_in_batches(decisions, AT_ONCE), strict=True
+        ):
+            mismatches[file.key] = remaining_mismatch or Mismatch("different", is_repaired=True)
         findings.omissions = tuple(sorted({*findings.omissions, *replicator.omissions}))
         was_stopped = findings.is_stopped
-        had_held = bool(findings.held)
-        for wanted in files:
-            mismatch = found.get(wanted.key)
+        had_conflicts = bool(findings.held)
+        for file in files:
+            mismatch = mismatches.get(file.key)
             if mismatch is not None and mismatch.is_held:
-                findings.hold(wanted.key, mismatch.risk)
+                findings.hold(file.key, mismatch.risk)
             elif task == "audit" and (mismatch is None or mismatch.difference != "failed"):
-                findings.hold(wanted.key, "")
+                findings.hold(file.key, "")
         if findings.is_stopped and not was_stopped:
             log.warn(
                 "The mirror of {bucket!r} to {address} has stopped, because the target has files "
@@ -234,12 +247,12 @@ class MirrorSender:
         is_counting = findings.is_stopped and task == "audit" and self._fast_round_ms is not None
         if is_counting:
             self._urgent_pages = self._urgent_pages if was_stopped else inf
-        elif findings.is_stopped != was_stopped or (had_held and not findings.held):
+        elif findings.is_stopped != was_stopped or (had_conflicts and not findings.held):
             self._wants_round = True
             self.audit_at = -inf
-        elif findings.held and not had_held:
+        elif findings.held and not had_conflicts:
             self.audit_at = -inf  # The audit step saves the findings.
-        return found
+        return mismatches
 
     def _is_decided(self, mismatch: Mismatch, guard: OverwriteGuard) -> bool:
         decision = self.replicator.mirror.decision
@@ -252,20 +265,20 @@ class MirrorSender:
         return self.replicator.mirror.decided_ms + (0 if self._findings.makes_offers else 1000)
 
     async def _resolve_conflict(
-        self, wanted: WantedFile, held: Mismatch, guard: OverwriteGuard
+        self, file: WantedFile, conflict: Mismatch, guard: OverwriteGuard
     ) -> Mismatch | None:
         """Import or discard a file's conflicting target copies. Return any remaining mismatch."""
         replicator = self.replicator
         if replicator.mirror.decision == "fetch":
             try:
-                await replicator.fetch(wanted.key, held.at_risk, guard)
+                await replicator.fetch(file.key, conflict.at_risk, guard)
             except DynamoError as error:
                 if isinstance(error, DeliveryFailed) and error.is_down:
                     raise
-                return held._replace(difference="failed", reason=str(error), is_held=True)
-        released = attrs.evolve(guard, released_ms=self._released_ms(), is_stopped=False)
-        again = attrs.evolve(wanted, reported=None)
-        return (await replicator.copy([again], "follow", released)).get(wanted.key)
+                return conflict._replace(difference="failed", reason=str(error), is_held=True)
+        released_guard = attrs.evolve(guard, released_ms=self._released_ms(), is_stopped=False)
+        retry_file = attrs.evolve(file, reported=None)
+        return (await replicator.copy([retry_file], "follow", released_guard)).get(file.key)
 
     async def _read_back(self, key: str) -> None:
         """Check once whether the target preserves the metadata that identifies source versions."""
@@ -303,50 +316,66 @@ class MirrorSender:
         try:
             page = await read_page(replicator, findings.cursor)
             guard = await replicator.make_guard(findings)
-            found = await self._copy(self._list_candidates(page, guard, is_waiting), "audit")
+            mismatches = await self._copy(self._list_candidates(page, guard, is_waiting), "audit")
         except BaseException:
             self.audit_at = -inf
             raise
-        failed = {key: each for key, each in found.items() if each.difference == "failed"}
-        due = [key for key, each in found.items() if each.is_due and not is_waiting(key)]
+        failures = {
+            key: mismatch for key, mismatch in mismatches.items() if mismatch.difference == "failed"
+        }
+        due_keys = [
+            key for key, mismatch in mismatches.items() if mismatch.is_due and not is_waiting(key)
+        ]
         # Queue failed files too, so that the worker retries and reports them.
-        due += [key for key, each in failed.items() if not each.is_held and not is_waiting(key)]
-        risks: set[Risk] = {each.risk for each in found.values() if each.risk}
-        has_missed = self._record_missing(page, {key: found[key] for key in due}, now_ms)
+        due_keys += [
+            key
+            for key, mismatch in failures.items()
+            if not mismatch.is_held and not is_waiting(key)
+        ]
+        risks: set[Risk] = {mismatch.risk for mismatch in mismatches.values() if mismatch.risk}
+        has_missed = self._record_missing(page, {key: mismatches[key] for key in due_keys}, now_ms)
         findings.pass_page(page.next, risks)
         self._is_clean &= not risks
         self._plan_next(page, guard, has_missed=has_missed)
         await self._save()
-        unfetched = (f"{k} cannot be fetched. {m.reason}" for k, m in failed.items() if m.is_held)
-        changes = [Change(key, "stored", None, "", now_ms, _MISSED) for key in sorted(due)]
-        return Audited(changes, ends_round=page.next is None, trouble=next(unfetched, ""))
+        fetch_errors = (
+            f"{key} cannot be fetched. {mismatch.reason}"
+            for key, mismatch in failures.items()
+            if mismatch.is_held
+        )
+        changes = [Change(key, "stored", None, "", now_ms, _MISSED) for key in sorted(due_keys)]
+        return Audited(changes, ends_round=page.next is None, trouble=next(fetch_errors, ""))
 
     def _list_candidates(
         self, page: PairedPage, guard: OverwriteGuard, is_waiting: Callable[[str], bool]
     ) -> list[WantedFile]:
         """Return the files on a listing page that need a full comparison."""
-        held = self._findings.held
-        after = self._findings.cursor
+        conflicts = self._findings.held
+        cursor = self._findings.cursor
         files = [
             pair.wanted(key, is_missed=True)
             for key, pair in page.files.items()
-            if key in held or pair.may_differ(guard, self.replicator.target.wall_ms())
-            if key in held or not is_waiting(key) or (pair.there and guard.spots)
+            if key in conflicts or pair.may_differ(guard, self.replicator.target.wall_ms())
+            if key in conflicts or not is_waiting(key) or (pair.there and guard.spots)
         ]
-        gone = (key for key in held if key not in page.files and key > after)
-        return files + [WantedFile(key) for key in gone if page.next is None or key <= page.next]
+        unlisted_keys = (key for key in conflicts if key not in page.files and key > cursor)
+        return files + [
+            WantedFile(key) for key in unlisted_keys if page.next is None or key <= page.next
+        ]
 
-    def _record_missing(self, page: PairedPage, due: dict[str, Mismatch], now_ms: int) -> bool:
+    def _record_missing(
+        self, page: PairedPage, due_mismatches: dict[str, Mismatch], now_ms: int
+    ) -> bool:
         """Record if the target has lost files. Return True if any file is overdue for sending."""
-        old = [
+        overdue_mismatches = [
             mismatch
-            for key, mismatch in due.items()
+            for key, mismatch in due_mismatches.items()
             for version in (page.files[key].here[:1] if key in page.files else ())
             if arrived_ms(version.version) < now_ms - IN_FLIGHT_MS
         ]
-        if any(mismatch.difference == "missing" for mismatch in old):
+        if any(mismatch.difference == "missing" for mismatch in overdue_mismatches):
             self._findings.missed_ms = now_ms
-        return bool(old)
+        return bool(overdue_mismatches)
 
     def _plan_next(self, page: PairedPage, guard: OverwriteGuard, *, has_missed: bool) -> None:
         findings = self._findings
@@ -361,9 +390,9 @@ class MirrorSender:
             since_ms = findings.foreign_after_ms
             if self._fast_round_ms is not None and self._is_clean and since_ms is not None:
                 # The source has everything that others wrote to the target before this round.
-                began_ms = self._fast_round_ms + guard.offset_ms
-                began_ms -= 0 if findings.makes_offers else TIME_MARGIN_MS
-                findings.foreign_after_ms = max(since_ms, began_ms)
+                started_ms = self._fast_round_ms + guard.offset_ms
+                started_ms -= 0 if findings.makes_offers else TIME_MARGIN_MS
+                findings.foreign_after_ms = max(since_ms, started_ms)
             self._fast_round_ms = None
             self._urgent_pages = 0
         pause_s = PAUSE_S if self._fast_round_ms is None else FAST_PAUSE_S

@@ -68,13 +68,13 @@ class Mirrors:
     def delivery_of(self, bucket: Bucket, mirror: MirrorRule) -> Delivery:
         remote = self.remotes.all().get(mirror.remote)
         is_allowed = remote is None or remote.is_for(bucket, mirror.bucket)
-        own_url = remote.url if remote is not None and is_allowed and remote.only_for else ""
+        dedicated_url = remote.url if remote is not None and is_allowed and remote.only_for else ""
         return Delivery(
             kind="copy",
             # Treat a remote that this mirror may not use as nonexistent.
             target=mirror.remote if is_allowed else f"{mirror.remote} (not allowed)",
             # Show the host, because the name of a single-mirror remote is generated.
-            title=own_url.partition("://")[2],
+            title=dedicated_url.partition("://")[2],
             id=mirror.delivery_id("" if remote is None else remote.url),
             start=EVERYTHING,
             created_ms=mirror.begun_ms,
@@ -98,29 +98,29 @@ class Mirrors:
         """Return the replicator of a mirror. Raise `DeliveryFailed` if its remote is gone."""
         remote = self.remotes.all().get(mirror.remote)
         if remote is None or not remote.is_for(bucket, mirror.bucket):
-            why = f"The remote {mirror.remote!r} does not exist, or this mirror may not use it."
-            raise DeliveryFailed(why, is_down=True)
+            reason = f"The remote {mirror.remote!r} does not exist, or this mirror may not use it."
+            raise DeliveryFailed(reason, is_down=True)
         # Exclude credentials from the cache key, so that uploads survive hourly key rotation.
-        keyless = msgspec.structs.replace(remote, key_id="", secret=b"")
-        name = (bucket.bucket_id, mirror.delivery_id(remote.url), keyless)
-        if name not in self._replicators:
+        keyless_remote = msgspec.structs.replace(remote, key_id="", secret=b"")
+        cache_key = (bucket.bucket_id, mirror.delivery_id(remote.url), keyless_remote)
+        if cache_key not in self._replicators:
             target = self.open_bucket(remote, mirror.bucket, mirror.prefix)
             destination = remote.url, mirror.bucket, mirror.prefix
-            stored = StoredState(self.coordinator, bucket.name, destination)
-            self._replicators[name] = Replicator(
-                self.coordinator, bucket, mirror, target, stored, self.encryption, self.keep_s
+            state_store = StoredState(self.coordinator, bucket.name, destination)
+            self._replicators[cache_key] = Replicator(
+                self.coordinator, bucket, mirror, target, state_store, self.encryption, self.keep_s
             )
-        self._replicators[name].target.remote = remote
-        return self._replicators[name]
+        self._replicators[cache_key].target.remote = remote
+        return self._replicators[cache_key]
 
     async def probe_route(
         self, source: Bucket, route: tuple[str, str, str], remote: Remote
     ) -> Capabilities:
         """Probe a mirror's target bucket, creating it if necessary, and return its capabilities."""
-        name, target_bucket, prefix = route
+        remote_name, target_bucket, prefix = route
         target = self.open_bucket(remote, target_bucket, prefix)
         try:
-            return await prepare(self.coordinator, source, name, target)
+            return await prepare(self.coordinator, source, remote_name, target)
         except DeliveryFailed as error:
             raise Refused("remote_failed", f"{remote.url} cannot be used. {error}") from None
 

@@ -84,49 +84,52 @@ class SourceBucket:
     reported_after_ms: int | None = None
     """A delete without a timestamp is replicated only if the feed reported it after this time."""
 
-    async def read(self, wanted: WantedFile) -> list[Original]:
+    async def read(self, file: WantedFile) -> list[Original]:
         """Return all versions and tombstones of a file, oldest first."""
         if not versioning_of(self.bucket.properties):
-            return [await self.read_one(wanted, NULL)]
+            return [await self.read_one(file, NULL)]
         quorum = self.coordinator.replicas.quorum_for(self.bucket, STRICT, "listing")
 
         async def collect(merge: MergedScan) -> list[Original]:
-            found: list[Original] = []
+            originals: list[Original] = []
             while (row := await merge.next()) and (version_id := version_id_of(row[0].decode())):
-                found.append(self._describe(wanted, version_id, row[1]))
-                if len(found) > VERSIONS_MAX:
+                originals.append(self._describe(file, version_id, row[1]))
+                if len(originals) > VERSIONS_MAX:
                     raise DeliveryFailed(f"The file has more than {VERSIONS_MAX} versions.")
-            return found
+            return originals
 
         in_flight = self.coordinator.replicas.in_flight
         bucket_id = self.bucket.bucket_id
-        since = in_flight.enter()
+        epoch = in_flight.enter()
         try:
-            found = await self.coordinator.replicas.scan_file(
-                bucket_id, quorum, wanted.key, FETCH, collect
+            originals = await self.coordinator.replicas.scan_file(
+                bucket_id, quorum, file.key, FETCH, collect
             )
         finally:
-            in_flight.leave(since)
-        if not any(each.version.stamp >= _stamp(wanted.reported) for each in found):
-            self._wait_for_owners(wanted)
-        if found:
-            await self.announce(max(each.known.stamp or 0 for each in found))
-        found.reverse()  # Ids sort newest first, and timestamps can tie.
-        return sorted(found, key=_order_stamp)
+            in_flight.leave(epoch)
+        if not any(original.version.stamp >= _stamp(file.reported) for original in originals):
+            self._wait_for_owners(file)
+        if originals:
+            await self.announce(max(original.known.stamp or 0 for original in originals))
+        originals.reverse()  # Ids sort newest first, and timestamps can tie.
+        return sorted(originals, key=_order_stamp)
 
-    async def read_one(self, wanted: WantedFile, version_id: str) -> Original:
+    async def read_one(self, file: WantedFile, version_id: str) -> Original:
         """Read one version of a file, with access to its content."""
-        found = await self.coordinator.get(
-            self.bucket.name, wanted.key, options=STRICT, version_id=version_id
+        read_result = await self.coordinator.get(
+            self.bucket.name, file.key, options=STRICT, version_id=version_id
         )
-        if found.bucket.bucket_id != self.bucket.bucket_id:
+        if read_result.bucket.bucket_id != self.bucket.bucket_id:
             raise NotReady("The bucket was deleted and recreated.")
-        record = found.record
-        reported = wanted.reported
-        is_known = reported is None or record.context.get(reported.actor, 0) >= reported.counter
-        if not is_known and record.newest_stamp() < _stamp(reported):
-            self._wait_for_owners(wanted)
-        original = attrs.evolve(self._describe(wanted, version_id, record), found=found)
+        record = read_result.record
+        reported_version = file.reported
+        is_known = (
+            reported_version is None
+            or record.context.get(reported_version.actor, 0) >= reported_version.counter
+        )
+        if not is_known and record.newest_stamp() < _stamp(reported_version):
+            self._wait_for_owners(file)
+        original = attrs.evolve(self._describe(file, version_id, record), found=read_result)
         await self.announce(original.known.stamp or 0)
         return original
 
@@ -135,31 +138,31 @@ class SourceBucket:
         if self.stored is not None:
             await self.stored.announce(stamp)
 
-    def _describe(self, wanted: WantedFile, version_id: str, record: Record) -> Original:
+    def _describe(self, file: WantedFile, version_id: str, record: Record) -> Original:
         version = _state_of(record)
         keeps_latest = self.bucket.properties.conflicts == "latest"
         if record.versions:
-            live = {(each.actor, each.counter) for each in record.versions}
-            has_replaced = any(dot not in live for dot in record.context.items())
-            named = 0 if version_id == NULL else stamp_of(version_id)
-            known = KnownState(
-                max(last_stamp(Record({}, record.versions)), named),
+            live_dots = {(sibling.actor, sibling.counter) for sibling in record.versions}
+            has_replaced = any(dot not in live_dots for dot in record.context.items())
+            id_stamp = 0 if version_id == NULL else stamp_of(version_id)
+            summary = KnownState(
+                max(last_stamp(Record({}, record.versions)), id_stamp),
                 None if version.deleted else version.etag,
                 may_step_back=DECIDED in record.context if keeps_latest else has_replaced,
             )
-        elif record.context or (wanted.changed_ms and not keeps_latest):
+        elif record.context or (file.changed_ms and not keeps_latest):
             # Tombstones in sibling buckets have no timestamp, and may be purged immediately.
             after_ms = self.reported_after_ms
-            is_reported = after_ms is not None and wanted.changed_ms >= after_ms
-            known = KnownState(0, may_step_back=True, is_reported=is_reported)
+            is_reported = after_ms is not None and file.changed_ms >= after_ms
+            summary = KnownState(0, may_step_back=True, is_reported=is_reported)
         else:
-            known = NO_RECORD
-        return Original(wanted.key, version_id, version, known=known, sender=self.sender)
+            summary = NO_RECORD
+        return Original(file.key, version_id, version, known=summary, sender=self.sender)
 
-    def _wait_for_owners(self, wanted: WantedFile) -> None:
+    def _wait_for_owners(self, file: WantedFile) -> None:
         """Raise `NotReady` while a version from the change feed may still reach its replicas."""
-        is_young = self.coordinator.wall_ms() < wanted.changed_ms + CATCH_UP_MS
-        if wanted.reported is not None and is_young:
+        is_young = self.coordinator.wall_ms() < file.changed_ms + CATCH_UP_MS
+        if file.reported is not None and is_young:
             raise NotReady("The owners of the file do not have its newest version yet.")
 
     async def load(self, original: Original) -> Original:
@@ -175,7 +178,7 @@ class SourceBucket:
         version = original.version
         assert original.found is not None
         if as_stored:
-            meta = {name: text for name, text in version.meta.items() if name != KEY_META}
+            meta = {name: value for name, value in version.meta.items() if name != KEY_META}
             version = msgspec.structs.replace(version, meta=meta)
         pieces = self.coordinator.stream(original.found, version, start, stop)
         assert isinstance(pieces, AsyncGenerator)
@@ -188,12 +191,12 @@ class SourceBucket:
 
 def _state_of(record: Record) -> Version:
     """Return the version that an S3 GET would see, or else the record's tombstone."""
-    shown = record.siblings() or record.versions
-    if shown and not shown[0].is_readable:
+    versions = record.siblings() or record.versions
+    if versions and not versions[0].is_readable:
         raise DeliveryFailed(
             "Too few replicas of the file are readable. The target copy is unchanged."
         )
-    return shown[0] if shown else ABSENT
+    return versions[0] if versions else ABSENT
 
 
 def _order_stamp(original: Original) -> int:

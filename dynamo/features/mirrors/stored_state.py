@@ -70,11 +70,11 @@ class StoredState:
         digest = blake2b(msgspec.json.encode(self.destination), digest_size=8).hexdigest()
         return f"{CHECKPOINT_PREFIX}place/{digest}/{name}"
 
-    async def _load(self, name: str, kind: type[T]) -> T | None:
-        found = await self.coordinator.get(self.bucket, self._key(name), options=_READ)
-        for version in found.record.siblings():
-            pieces = self.coordinator.stream(found, version, 0, version.size)
-            return msgspec.json.decode(b"".join([each async for each in pieces]), type=kind)
+    async def _load(self, name: str, value_type: type[T]) -> T | None:
+        read_result = await self.coordinator.get(self.bucket, self._key(name), options=_READ)
+        for version in read_result.record.siblings():
+            pieces = self.coordinator.stream(read_result, version, 0, version.size)
+            return msgspec.json.decode(b"".join([piece async for piece in pieces]), type=value_type)
         return None
 
     async def _save(self, name: str, value: object) -> None:

@@ -116,90 +116,94 @@ class S3Sync:
 
     async def copy(self, files: Sequence[WantedFile]) -> dict[str, Mismatch]:
         """Replicate or compare these files, and return the mismatches by key."""
-        found = await results_in_batches(map(self._copy_one, files), AT_ONCE)
-        return {w.key: mismatch for w, mismatch in zip(files, found, strict=True) if mismatch}
+        mismatches = await results_in_batches(map(self._copy_one, files), AT_ONCE)
+        return {
+            file.key: mismatch for file, mismatch in zip(files, mismatches, strict=True) if mismatch
+        }
 
-    async def _copy_one(self, wanted: WantedFile) -> Mismatch | None:
-        first: Mismatch | None = None
+    async def _copy_one(self, file: WantedFile) -> Mismatch | None:
+        first_mismatch: Mismatch | None = None
         try:
-            if why := await self.uploader.probes.explain_name(wanted.key):
-                if await self._exists_on_source(wanted):
-                    raise DeliveryFailed(why)
+            if reason := await self.uploader.probes.explain_name(file.key):
+                if await self._exists_on_source(file):
+                    raise DeliveryFailed(reason)
                 return None
             for attempt in range(ROUNDS_MAX):
-                match = self._sync_versions if self.copies_versions else self._sync_current
-                found, is_done = await match(wanted, attempt)
+                sync = self._sync_versions if self.copies_versions else self._sync_current
+                mismatch, is_done = await sync(file, attempt)
                 if self._is_dry_run:
-                    return found
-                if is_done and found is not None and not found.is_due:
-                    return join_mismatches(first, found)
-                first = first or (found and found._replace(is_repaired=True, is_due=False))
+                    return mismatch
+                if is_done and mismatch is not None and not mismatch.is_due:
+                    return join_mismatches(first_mismatch, mismatch)
+                first_mismatch = first_mismatch or (
+                    mismatch and mismatch._replace(is_repaired=True, is_due=False)
+                )
                 if is_done:
-                    return first
+                    return first_mismatch
             raise DeliveryFailed(
                 "The file or its target copy changed during every replication attempt."
             )
         except DynamoError as error:
-            size = self._sizes.get(wanted.key, 0)
+            size = self._sizes.get(file.key, 0)
             if is_outage(error, size):
                 raise
             return explain_failure(error, size)
 
-    async def _exists_on_source(self, wanted: WantedFile) -> bool:
-        return _current_of(await self.source.read(wanted)) is not None
+    async def _exists_on_source(self, file: WantedFile) -> bool:
+        return _current_of(await self.source.read(file)) is not None
 
-    async def _sync_current(self, wanted: WantedFile, attempt: int) -> Outcome:
+    async def _sync_current(self, file: WantedFile, attempt: int) -> Outcome:
         """Synchronize a file's current version. `attempt` counts earlier attempts."""
-        key = wanted.key
+        key = file.key
         head = await self._target.head(key)
         has_copy = head.status != 404
         is_folder = key.endswith("/")
         if has_copy and is_folder:
             # Some providers answer HEAD for any non-empty prefix, and then fail preconditions.
-            listed, _ = await self._target.list_page(key, ("", ""), with_versions=False)
-            has_copy = any(each.key == key for each in listed)
-        states = await self.source.read(wanted)
-        original = _current_of(states)
-        found: Mismatch | None = Mismatch("missing", is_due=True)
+            entries, _ = await self._target.list_page(key, ("", ""), with_versions=False)
+            has_copy = any(entry.key == key for entry in entries)
+        originals = await self.source.read(file)
+        original = _current_of(originals)
+        mismatch: Mismatch | None = Mismatch("missing", is_due=True)
         if original is None and not self._is_dry_run:
             await self.uploader.abort_upload_of(key)
         if original is None and not has_copy:
             return None, True
         if original is not None and has_copy and self._is_current(original, head):
-            found = await self._verify_copy(original, "", head)
-            if found is None or self._is_dry_run or attempt:
-                return found or await self._sync_tags(original, {}), True
+            mismatch = await self._verify_copy(original, "", head)
+            if mismatch is None or self._is_dry_run or attempt:
+                return mismatch or await self._sync_tags(original, {}), True
         elif has_copy:
             copy = describe_head(head, self.source.sender)
-            ruling, risk = self.guard.rule(key, copy, _known_of(states, original))
-            found = explain_ruling(ruling, risk, copy, "different" if original else "extra")
-            if not found.is_due:
-                return found, True
+            ruling, risk = self.guard.rule(key, copy, _known_of(originals, original))
+            mismatch = explain_ruling(ruling, risk, copy, "different" if original else "extra")
+            if not mismatch.is_due:
+                return mismatch, True
         if original is not None and key_kind(original.version) == "customer":
             raise DeliveryFailed(CUSTOMER_KEY)
         if self._is_dry_run:
-            return found, False
+            return mismatch, False
         etag = head.headers.get(b"etag", b"*")
         condition = {b"if-match": etag} if has_copy else {b"if-none-match": b"*"}
         condition = {} if is_folder else condition
         try:
             if original is None:
                 await self.uploader.delete(key, condition)
-            elif not (loaded := await self.source.load(original)).version.deleted:
-                await self._put(loaded, condition)
+            elif not (loaded_original := await self.source.load(original)).version.deleted:
+                await self._put(loaded_original, condition)
         except StoreRefused as error:
             if error.store_code == "NoSuchKey" or error.status in (409, 412):
-                return found, False
+                return mismatch, False
             raise
-        is_same = _summary(_current_of(await self.source.read(wanted))) == _summary(original)
+        is_same = _summary(_current_of(await self.source.read(file))) == _summary(original)
         # A repair verifies its upload in another round.
-        return found, is_same and not (self.task == "repair" and original and not attempt)
+        return mismatch, is_same and not (self.task == "repair" and original and not attempt)
 
     def _is_current(self, original: Original, head: TargetResponse) -> bool:
         """Return True if the target has this version or an identical one."""
-        is_other = label_in(head) != label_of(original)
+        has_other_label = label_in(head) != label_of(original)
         return is_copy_of(original, head) and not (
-            is_other and self._lacks_encryption(original, head)
+            has_other_label and self._lacks_encryption(original, head)
         )
 
     def _lacks_encryption(self, original: Original, head: TargetResponse) -> bool:
@@ -208,10 +212,10 @@ class S3Sync:
 
     async def _put(self, original: Original, condition: Headers) -> TargetResponse:
         self._sizes[original.key] = original.version.size
-        answer = await self.uploader.put(self.source, original, condition)
+        response = await self.uploader.put(self.source, original, condition)
         if self.on_uploaded is not None:
             await self.on_uploaded(original.key)
-        return answer
+        return response
 
     async def _verify_copy(
         self, original: Original, target_version: str, head: TargetResponse | None = None
@@ -220,9 +224,9 @@ class S3Sync:
         if self.task not in ("compare", "repair"):
             return None
         if self.contents is not None and (
-            why := await self.contents.explain(original, target_version)
+            reason := await self.contents.explain(original, target_version)
         ):
-            return Mismatch("different", reason=why)
+            return Mismatch("different", reason=reason)
         head = head or await self._target.head(original.key, target_version)
         if not is_copy_of(original, head):
             return Mismatch("different", reason="The size differs.")
@@ -235,93 +239,103 @@ class S3Sync:
             return Mismatch("partial", reason=f"These headers differ: {', '.join(names)}."[:500])
         return None
 
-    async def _sync_versions(self, wanted: WantedFile, attempt: int) -> Outcome:
+    async def _sync_versions(self, file: WantedFile, attempt: int) -> Outcome:
         """Synchronize a file's version history. `attempt` counts earlier attempts."""
-        key = wanted.key
-        listing = await self._list_versions(wanted.key)
-        if await self._shows_no_history(wanted, listing):
-            return await self._sync_current(wanted, attempt)  # Avoids duplicate versions on retry.
-        copies = [await self._describe(each) for each in listing]
-        states = await self.source.read(wanted)
-        live = [state for state in states if not state.version.deleted]
-        local = [state for state in live if key_kind(state.version) != "customer"]
-        by_label = {_label(state): state for state in local}
-        labels, left = self._classify_versions(key, copies, states)
-        is_unknown = left is not None and not states and not self.guard.is_repair
-        if left is not None and (left.is_held or (is_unknown and FOREIGN in labels)):
-            return left, True
+        key = file.key
+        listing = await self._list_versions(file.key)
+        if await self._shows_no_history(file, listing):
+            return await self._sync_current(file, attempt)  # Avoids duplicate versions on retry.
+        copies = [await self._describe(entry) for entry in listing]
+        originals = await self.source.read(file)
+        live_versions = [original for original in originals if not original.version.deleted]
+        copyable_versions = [
+            original for original in live_versions if key_kind(original.version) != "customer"
+        ]
+        by_label = {_label(original): original for original in copyable_versions}
+        labels, unresolved = self._classify_versions(key, copies, originals)
+        is_unknown = unresolved is not None and not originals and not self.guard.is_repair
+        if unresolved is not None and (unresolved.is_held or (is_unknown and FOREIGN in labels)):
+            return unresolved, True
         flaw: Mismatch | None = None
-        for at, label in enumerate(labels):
+        for index, label in enumerate(labels):
             if label != MARKER and label in by_label:
-                found = await self._verify_copy(by_label[label], listing[at].id)
-                flaw = flaw or found
-                if found is not None and not (attempt or self._is_dry_run):
-                    labels[at] = _FLAWED
+                mismatch = await self._verify_copy(by_label[label], listing[index].id)
+                flaw = flaw or mismatch
+                if mismatch is not None and not (attempt or self._is_dry_run):
+                    labels[index] = _FLAWED
         plan = plan_versions(
-            fit_markers([*map(_label, local)], labels, has_tried=bool(attempt) or self._is_dry_run),
+            fit_markers(
+                [*map(_label, copyable_versions)],
+                labels,
+                has_tried=bool(attempt) or self._is_dry_run,
+            ),
             labels,
             copies_deletes=self.guard.deletes != "none",
-            fills_past=self._fills_past(local),
+            fills_past=self._fills_past(copyable_versions),
         )
         if plan.added or plan.removed:
             if not self._is_dry_run:
                 await self._apply_plan(key, plan, by_label, listing)
             difference: Difference = "different" if listing else "missing"
-            found = flaw or Mismatch(difference if local else "extra", is_due=True)
-            return join_mismatches(left, found) if self._is_dry_run else found, False
-        for each, label in zip(listing, labels, strict=True):
+            mismatch = flaw or Mismatch(difference if copyable_versions else "extra", is_due=True)
+            return join_mismatches(unresolved, mismatch) if self._is_dry_run else mismatch, False
+        for entry, label in zip(listing, labels, strict=True):
             if label in by_label and label != MARKER:
-                changed = await self._sync_tags(by_label[label], {"versionId": each.id})
-                flaw = flaw or changed
-        if len(local) < len(live):
+                tag_mismatch = await self._sync_tags(by_label[label], {"versionId": entry.id})
+                flaw = flaw or tag_mismatch
+        if len(copyable_versions) < len(live_versions):
             raise DeliveryFailed(CUSTOMER_KEY)
-        return join_mismatches(left, flaw) if flaw else left, True
+        return join_mismatches(unresolved, flaw) if flaw else unresolved, True
 
-    def _fills_past(self, local: Sequence[Original]) -> bool:
+    def _fills_past(self, originals: Sequence[Original]) -> bool:
         """Return True to backfill versions older than the target's oldest one."""
-        oldest_ms = wall_ms_of(local[0].version.stamp) if local else 0
+        oldest_ms = wall_ms_of(originals[0].version.stamp) if originals else 0
         may_have_expired = oldest_ms < self._target.wall_ms() - EXPIRY_MIN_MS
-        is_asked = self.task in ("compare", "repair") or self.guard.released_ms > 0
-        return is_asked or not may_have_expired
+        is_requested = self.task in ("compare", "repair") or self.guard.released_ms > 0
+        return is_requested or not may_have_expired
 
     def _classify_versions(
-        self, key: str, copies: Sequence[tuple[str, Copy]], states: Sequence[Original]
+        self, key: str, copies: Sequence[tuple[str, Copy]], originals: Sequence[Original]
     ) -> tuple[list[str], Mismatch | None]:
         """Return the source version id of each target version, and any unresolved mismatch.
 
         A version that the source lacks but that must be retained gets the placeholder `FOREIGN`.
         """
-        known = {state.id: state.known for state in states}
-        alive = {_label(state) for state in states if not state.version.deleted}
+        summaries = {original.id: original.known for original in originals}
+        live_labels = {_label(original) for original in originals if not original.version.deleted}
         positions = (
-            at for at, (label, _) in enumerate(copies) if label != MARKER and label in alive
+            index
+            for index, (label, _) in enumerate(copies)
+            if label != MARKER and label in live_labels
         )
-        last_alive = max(positions, default=-1)
+        last_live_index = max(positions, default=-1)
         guard = self.guard
         labels = list[str]()
-        left = None
-        for at, (label, copy) in enumerate(copies):
-            if label == MARKER or label in alive:
+        unresolved = None
+        for index, (label, copy) in enumerate(copies):
+            if label == MARKER or label in live_labels:
                 labels.append(label)
                 continue
-            local = known.get(copy.id, NO_RECORD) if label else NO_RECORD
+            summary = summaries.get(copy.id, NO_RECORD) if label else NO_RECORD
             # Removing a target version is a delete, even if the source's `null` was overwritten.
-            ruling, risk = guard.rule(key, copy, local._replace(etag=None))
+            ruling, risk = guard.rule(key, copy, summary._replace(etag=None))
             if ruling == "go" and label:
                 labels.append(label)
                 continue
             labels.append(FOREIGN)
-            found = explain_ruling("extra" if ruling == "go" else ruling, risk, copy, "extra")
-            if risk == "foreign" and states and at > last_alive:
-                found = found._replace(difference="newer", is_held=True)  # A PUT would hide it.
-            if risk and at + 1 < len(copies) and copies[at + 1][0] == MARKER:
-                marker = copies[at + 1][1]
-                if at + 2 < len(copies) and copy.stamp:
+            mismatch = explain_ruling("extra" if ruling == "go" else ruling, risk, copy, "extra")
+            if risk == "foreign" and originals and index > last_live_index:
+                mismatch = mismatch._replace(
+                    difference="newer", is_held=True
+                )  # A PUT would hide it.
+            if risk and index + 1 < len(copies) and copies[index + 1][0] == MARKER:
+                marker = copies[index + 1][1]
+                if index + 2 < len(copies) and copy.stamp:
                     # The marker may have arrived after the next source version was written.
                     marker = marker._replace(stamp=copy.stamp + 1)
-                found = found._replace(at_risk=(copy, marker))
-            left = join_mismatches(left, found)
-        return labels, left
+                mismatch = mismatch._replace(at_risk=(copy, marker))
+            unresolved = join_mismatches(unresolved, mismatch)
+        return labels, unresolved
 
     async def _apply_plan(
         self, key: str, plan: VersionPlan, by_label: dict[str, Original], listing: Sequence[Listed]
@@ -331,64 +345,66 @@ class S3Sync:
                 await self._target.ask("DELETE", key)
             elif not await self._add_version(by_label[label]):
                 return  # The plan is outdated, and might delete what it has not added again.
-        for at in plan.removed:
-            await self._target.ask("DELETE", key, {"versionId": listing[at].id}, accept=(404,))
+        for index in plan.removed:
+            await self._target.ask("DELETE", key, {"versionId": listing[index].id}, accept=(404,))
 
-    async def _shows_no_history(self, wanted: WantedFile, listing: Sequence[Listed]) -> bool:
+    async def _shows_no_history(self, file: WantedFile, listing: Sequence[Listed]) -> bool:
         """Return True if the target cannot list this file's versions.
 
         Some providers do not version directory keys. MinIO omits `a/b` if an object `a` exists.
         """
-        key = wanted.key
+        key = file.key
         if key.endswith("/"):
             if not listing:
-                return not await self._exists_on_source(wanted)
-            return [each.id for each in listing] == [NULL]
+                return not await self._exists_on_source(file)
+            return [entry.id for entry in listing] == [NULL]
         if listing:
             return False
         head = await self._target.head(key)
-        has_any = head.status != 404 or head.headers.get(b"x-amz-delete-marker") == b"true"
+        has_copy = head.status != 404 or head.headers.get(b"x-amz-delete-marker") == b"true"
         # Another sender may have stored the first version since the listing.
-        return has_any and not await self._list_versions(key)
+        return has_copy and not await self._list_versions(key)
 
     async def _add_version(self, original: Original) -> bool:
         """Append a version on the target. Return False if the source no longer has it."""
-        loaded = await self.source.load(original)
-        if loaded.version.deleted or _label(loaded) != _label(original):
+        loaded_original = await self.source.load(original)
+        if loaded_original.version.deleted or _label(loaded_original) != _label(original):
             return False
-        answer = await self._put(loaded, {})
-        version_id = answer.headers.get(b"x-amz-version-id", b"").decode("latin-1")
-        self._remember(loaded.key, version_id, (label_of(loaded), loaded.sender))
+        response = await self._put(loaded_original, {})
+        version_id = response.headers.get(b"x-amz-version-id", b"").decode("latin-1")
+        self._remember(
+            loaded_original.key, version_id, (label_of(loaded_original), loaded_original.sender)
+        )
         return True
 
     async def _list_versions(self, key: str) -> list[Listed]:
         """Return a file's versions on the target, oldest first."""
-        found: list[Listed] = []
+        versions: list[Listed] = []
         has_more = True
         # Some providers do not URL-encode these keys, and XML forbids most control characters.
         spellings = (key, re.sub(r"[\0-\x08\x0b\x0c\x0e-\x1f]", "\ufffd", key))
         while has_more:
-            after = (key, found[-1].id) if found else ("", "")
+            after = (key, versions[-1].id) if versions else ("", "")
             page, has_more = await self._target.list_page(key, after, with_versions=True)
-            own = [each._replace(key=key) for each in page if each.key in spellings]
-            found += own
-            has_more = has_more and len(own) == len(page)
-            if len(found) > VERSIONS_MAX:
+            file_entries = [entry._replace(key=key) for entry in page if entry.key in spellings]
+            versions += file_entries
+            has_more = has_more and len(file_entries) == len(page)
+            if len(versions) > VERSIONS_MAX:
                 raise DeliveryFailed(f"The copy has more than {VERSIONS_MAX} versions.")
         # Some stores list the delete markers apart from the other versions.
-        found.reverse()
-        return sorted(found, key=lambda each: (each.is_latest, each.modified))
+        versions.reverse()
+        return sorted(versions, key=lambda entry: (entry.is_latest, entry.modified))
 
-    async def _describe(self, listed: Listed) -> tuple[str, Copy]:
+    async def _describe(self, entry: Listed) -> tuple[str, Copy]:
         """Return a target version's source version id and metadata, using HEAD unless cached."""
-        if listed.is_marker:
-            return MARKER, describe_listed(listed, ("", ""), "")
-        label = self.labels.get((listed.key, listed.id))
+        if entry.is_marker:
+            return MARKER, describe_listed(entry, ("", ""), "")
+        label = self.labels.get((entry.key, entry.id))
         if label is None:
-            head = await self._target.ask("HEAD", listed.key, {"versionId": listed.id})
+            head = await self._target.ask("HEAD", entry.key, {"versionId": entry.id})
             label = (FOREIGN, "") if label_in(head) == MARKER else (label_in(head), sender_in(head))
-            self._remember(listed.key, listed.id, label)
-        return label[0], describe_listed(listed, label, self.source.sender)
+            self._remember(entry.key, entry.id, label)
+        return label[0], describe_listed(entry, label, self.source.sender)
 
     def _remember(self, key: str, version_id: str, label: tuple[str, str]) -> None:
         if version_id and version_id != NULL:  # The version `null` can be replaced.
@@ -403,26 +419,34 @@ class S3Sync:
             return None
         tags = tags_of(original.version)
         writes = not self._is_dry_run
-        found = await self.uploader.match_tags(original.key, query, tags, writes=writes)
-        if found == "lacking" and self.task != "follow":
+        tag_state = await self.uploader.match_tags(original.key, query, tags, writes=writes)
+        if tag_state == "lacking" and self.task != "follow":
             return Mismatch(
                 "partial",
                 reason="The target does not support these tags, or the key may not use them.",
             )
-        if found == "different":
+        if tag_state == "different":
             return Mismatch("different", reason="The tags differ.", is_due=True)
         return None
 
 
-def _current_of(states: Sequence[Original]) -> Original | None:
-    live = [state for state in states if not state.version.deleted]
-    return live[-1] if live and not is_delete_marker(live[-1].version) else None
+def _current_of(originals: Sequence[Original]) -> Original | None:
+    live_versions = [original for original in originals if not original.version.deleted]
+    return (
+        live_versions[-1]
+        if live_versions and not is_delete_marker(live_versions[-1].version)
+        else None
+    )
 
 
-def _known_of(states: Sequence[Original], current: Original | None) -> KnownState:
+def _known_of(originals: Sequence[Original], current: Original | None) -> KnownState:
     """Summarize a file's source records for comparison with the target's current version."""
-    known = max((s.known for s in states), key=lambda each: each.stamp or 0, default=NO_RECORD)
-    return known._replace(etag=None if current is None else current.version.etag)
+    summary = max(
+        (original.known for original in originals),
+        key=lambda candidate: candidate.stamp or 0,
+        default=NO_RECORD,
+    )
+    return summary._replace(etag=None if current is None else current.version.etag)
 
 
 def _label(original: Original) -> str:

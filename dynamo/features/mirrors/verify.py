@@ -44,10 +44,10 @@ async def verify_page(
         for key, pair in page.files.items()
         if depth != "listing" or pair.may_differ(guard, replicator.target.wall_ms())
     ]
-    contents = ContentCheck(
+    comparer = ContentCheck(
         SourceBucket(replicator.coordinator, replicator.bucket), replicator.target
     )
     task: SyncTask = "repair" if repairs else "audit" if is_quick else "compare"
-    found = await replicator.copy(files, task, guard, contents if depth == "content" else None)
-    found |= dict.fromkeys(page.unnamable, _UNNAMABLE)
-    return Verified(len(page.files) + len(page.unnamable), found, contents.unread, page.next)
+    mismatches = await replicator.copy(files, task, guard, comparer if depth == "content" else None)
+    mismatches |= dict.fromkeys(page.unnamable, _UNNAMABLE)
+    return Verified(len(page.files) + len(page.unnamable), mismatches, comparer.unread, page.next)

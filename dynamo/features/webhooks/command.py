@@ -28,7 +28,7 @@ _WORDS = {"s3:ObjectCreated:*": "created", "s3:ObjectRemoved:*": "deleted"}
 
 def with_webhook(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     """Add the webhook connection options, such as --timeout and --ca, to a subcommand."""
-    ca = "CA certificate of the receiver, if the nodes do not already trust it."
+    ca_help = "CA certificate of the receiver, if the nodes do not already trust it."
     for option in (
         click.option(
             "--requests-at-once", type=int, help="Maximum concurrent requests.  [default: 8]"
@@ -37,7 +37,7 @@ def with_webhook(subcommand: Callable[..., Any]) -> Callable[..., Any]:
             "--records-per-request", type=int, help="Maximum events per request.  [default: 1]"
         ),
         click.option("--timeout", type=SECONDS, help="Response timeout in seconds.  [default: 10]"),
-        click.option("--ca", type=click.Path(exists=True, dir_okay=False), help=ca),
+        click.option("--ca", type=click.Path(exists=True, dir_okay=False), help=ca_help),
     ):
         subcommand = option(subcommand)
     return subcommand
@@ -47,7 +47,7 @@ def _read_webhook(url: str, ca: str | None, **options: Any) -> dict[str, Any]:
     """Build the request body for a webhook from the options that the user set."""
     secrets = {field: os.environ.get(variable) for field, variable in _VARIABLES.items()}
     body = {"url": url, "ca": ca and read_ca(ca), **options}
-    body |= {field: text and text.strip("\ufeff \t\r\n") for field, text in secrets.items()}
+    body |= {field: secret and secret.strip("\ufeff \t\r\n") for field, secret in secrets.items()}
     return {field: value for field, value in body.items() if value is not None}
 
 
@@ -88,9 +88,9 @@ def add(
             "These options require a URL. For a named webhook, use `dynamo webhook allow`."
         )
     rule = {"webhook": name, "prefix": source.key, "suffix": suffix, "events": only and [only]}
-    answer = client.ask("POST", _path_of(source.bucket), body=rule)
-    text = f"The webhook {name} now receives events for {source}."
-    session.print_or_say(answer, f"{text} `dynamo webhook ls` shows the delivery status.")
+    response = client.ask("POST", _path_of(source.bucket), body=rule)
+    message = f"The webhook {name} now receives events for {source}."
+    session.print_or_say(response, f"{message} `dynamo webhook ls` shows the delivery status.")
 
 
 @command.command("ls")
@@ -102,17 +102,21 @@ def listed(session: Session, bucket: str) -> None:
     states = _read_states(client, bucket)
     rules = [
         {"bucket": name, **rule}
-        for name in sorted({each["bucket"] for each in states})
+        for name in sorted({state["bucket"] for state in states})
         for rule in client.ask("GET", _path_of(name)).json()["rules"]
     ]
-    known = [] if bucket else client.ask("GET", "/v1/webhooks").json()["webhooks"]
+    webhooks = [] if bucket else client.ask("GET", "/v1/webhooks").json()["webhooks"]
     if session.as_json:
-        output = {"rules": rules, "deliveries": states, "webhooks": known}
+        output = {"rules": rules, "deliveries": states, "webhooks": webhooks}
         click.echo(json.dumps(output, ensure_ascii=False))
         return
-    used = {rule["webhook"] for rule in rules}
+    used_names = {rule["webhook"] for rule in rules}
     rows = [_describe_rule(rule) for rule in rules]
-    rows += [(w["name"], w["address"], "no bucket", "") for w in known if w["name"] not in used]
+    rows += [
+        (webhook["name"], webhook["address"], "no bucket", "")
+        for webhook in webhooks
+        if webhook["name"] not in used_names
+    ]
     if not rows:
         click.echo(
             "There are no webhooks. Create one with `dynamo webhook add BUCKET URL`.", err=True
@@ -138,17 +142,19 @@ def _describe_rule(rule: Json) -> tuple[str, str, str, str]:
 def remove(session: Session, bucket: str, name: str, yes: bool) -> None:
     """Stop sending a bucket's events to a webhook. NAME is required if it has several."""
     client = session.client()
-    used = sorted({rule["webhook"] for rule in client.ask("GET", _path_of(bucket)).json()["rules"]})
-    if not used or name not in ("", *used):
+    used_names = sorted(
+        {rule["webhook"] for rule in client.ask("GET", _path_of(bucket)).json()["rules"]}
+    )
+    if not used_names or name not in ("", *used_names):
         raise Failure(printable(f"{bucket} has no webhook {name}".strip() + "."), NOT_THERE)
-    if not name and len(used) > 1:
-        raise Failure(f"{printable(bucket)} has several webhooks: {names(used)}. Name one.")
-    name = name or used[0]
-    states = (each for each in _read_states(client, bucket) if each["target"] == name)
-    if any(each["state"] != "current" for each in states):
+    if not name and len(used_names) > 1:
+        raise Failure(f"{printable(bucket)} has several webhooks: {names(used_names)}. Name one.")
+    name = name or used_names[0]
+    states = (state for state in _read_states(client, bucket) if state["target"] == name)
+    if any(state["state"] != "current" for state in states):
         confirm(f"Any undelivered events for {name} will be discarded. Remove the webhook?", yes)
-    answer = client.ask("DELETE", f"{_path_of(bucket)}/{quoted(name)}")
-    session.print_or_say(answer, f"{name} no longer receives events for {printable(bucket)}.")
+    response = client.ask("DELETE", f"{_path_of(bucket)}/{quoted(name)}")
+    session.print_or_say(response, f"{name} no longer receives events for {printable(bucket)}.")
 
 
 @command.command("allow")
@@ -163,10 +169,10 @@ def allow(session: Session, name: str, url: str, **options: Any) -> None:
     add`. Omitted options are unchanged.
     """
     body = _read_webhook(url, **options)
-    answer = session.client().ask("PUT", f"/v1/webhooks/{quoted(name)}", body=body)
-    text = f"To send a bucket's events to it, run:  dynamo webhook add BUCKET {name}"
+    response = session.client().ask("PUT", f"/v1/webhooks/{quoted(name)}", body=body)
+    message = f"To send a bucket's events to it, run:  dynamo webhook add BUCKET {name}"
     session.print_or_say(
-        answer, text if answer.json()["only_for"] is None else "The webhook was updated."
+        response, message if response.json()["only_for"] is None else "The webhook was updated."
     )
 
 
@@ -177,9 +183,13 @@ def allow(session: Session, name: str, url: str, **options: Any) -> None:
 def forget(session: Session, name: str, yes: bool) -> None:
     """Delete a registered webhook and its token."""
     client = session.client()
-    if all(each["name"] != name for each in client.ask("GET", "/v1/webhooks").json()["webhooks"]):
+    if all(
+        webhook["name"] != name for webhook in client.ask("GET", "/v1/webhooks").json()["webhooks"]
+    ):
         raise Failure(f"There is no webhook {printable(name)}.", NOT_THERE)
-    if buckets := sorted({s["bucket"] for s in _read_states(client, "") if s["target"] == name}):
+    if buckets := sorted(
+        {state["bucket"] for state in _read_states(client, "") if state["target"] == name}
+    ):
         confirm(
             f"Event delivery for {printable(names(buckets))} will stop. Delete the webhook?", yes
         )
@@ -193,5 +203,7 @@ def _path_of(bucket: str) -> str:
 def _read_states(client: NodeClient, bucket: str) -> list[Json]:
     path = f"/v1/buckets/{quoted(bucket)}/deliveries" if bucket else "/v1/deliveries"
     return [
-        each for each in client.ask("GET", path).json()["deliveries"] if each["kind"] == "webhook"
+        delivery
+        for delivery in client.ask("GET", path).json()["deliveries"]
+        if delivery["kind"] == "webhook"
     ]

@@ -66,29 +66,35 @@ class WebhookRegistry:
     def all(self) -> Mapping[str, AllowedWebhook]:
         """Return the webhooks by name, without those that this node cannot decrypt."""
         if self._all is None:
-            opened = {name: self._open(name, content) for name, content in self._entries.items()}
-            self._all = {name: each for name, each in opened.items() if each is not None}
-            self._all |= {name: AllowedWebhook(each) for name, each in self.configured.items()}
+            webhooks = {name: self._open(name, content) for name, content in self._entries.items()}
+            self._all = {name: webhook for name, webhook in webhooks.items() if webhook is not None}
+            self._all |= {
+                name: AllowedWebhook(webhook) for name, webhook in self.configured.items()
+            }
         return self._all
 
     def is_allowed(self, name: str, bucket: Bucket) -> bool:
         """Return True if a webhook exists, and this bucket may use it."""
-        found = self.all().get(name)
-        return found is not None and found.is_for(bucket)
+        webhook = self.all().get(name)
+        return webhook is not None and webhook.is_for(bucket)
 
     def _open(self, name: str, content: bytes) -> AllowedWebhook | None:
         with suppress(NotReady, msgspec.MsgspecError):
-            stored = _stored.decode(content)
-            if (text := self.sealing.unseal(WEBHOOK_PREFIX + name, stored.sealed)) is not None:
-                return AllowedWebhook(msgspec.json.decode(text, type=Webhook), stored.bucket_id)
+            stored_webhook = _stored.decode(content)
+            if (
+                plaintext := self.sealing.unseal(WEBHOOK_PREFIX + name, stored_webhook.sealed)
+            ) is not None:
+                return AllowedWebhook(
+                    msgspec.json.decode(plaintext, type=Webhook), stored_webhook.bucket_id
+                )
         return None
 
-    async def store(self, name: str, allowed: AllowedWebhook) -> None:
+    async def store(self, name: str, registration: AllowedWebhook) -> None:
         """Add a webhook, or replace the one with this name. Raises `NotOffered`, `QuorumNotMet`."""
         self.buckets.require_version(DEDUPLICATED_RETRIES, "Stored webhooks need release 0.4")
-        text = msgspec.json.encode(allowed.webhook).decode()
-        sealed = await self.sealing.seal(WEBHOOK_PREFIX + name, text)
-        content = msgspec.msgpack.encode(StoredWebhook(sealed, allowed.bucket_id))
+        plaintext = msgspec.json.encode(registration.webhook).decode()
+        ciphertext = await self.sealing.seal(WEBHOOK_PREFIX + name, plaintext)
+        content = msgspec.msgpack.encode(StoredWebhook(ciphertext, registration.bucket_id))
         await self.buckets.make(WEBHOOK_PREFIX + name, BucketProperties(entry=content), change=True)
 
     async def remove(self, name: str) -> None:

@@ -97,31 +97,31 @@ class WebhookRulesApi:
     )
     async def add_webhook_rule(self, request: Request, bucket: str) -> Answer:
         """Add a notification rule. A new webhook receives all changes made after the response."""
-        wanted = await read_json(request, _NewRule)
-        found = await self.coordinator.find_bucket(decode_bucket(bucket))
-        if not self.registry.is_allowed(wanted.webhook, found):
+        params = await read_json(request, _NewRule)
+        source = await self.coordinator.find_bucket(decode_bucket(bucket))
+        if not self.registry.is_allowed(params.webhook, source):
             raise bad_webhook(
-                f"There is no webhook {wanted.webhook[:100]!r} that this bucket may use. Specify "
+                f"There is no webhook {params.webhook[:100]!r} that this bucket may use. Specify "
                 "an http:// or https:// URL, or ask an operator to run `dynamo webhook allow`."
             )
-        request.audit_note = AuditNote(target=f"{found.name} to {wanted.webhook}", is_change=True)
-        new = EventRule(
+        request.audit_note = AuditNote(target=f"{source.name} to {params.webhook}", is_change=True)
+        new_rule = EventRule(
             id=self.random_bytes(16).hex(),
             form="Queue",
-            arn=f"arn:dynamo:sqs::{wanted.webhook}:webhook",
-            events=tuple(_EVENTS[each] for each in dict.fromkeys(wanted.events or _EVENTS)),
-            prefix=_encode_filter(wanted.prefix),
-            suffix=_encode_filter(wanted.suffix),
+            arn=f"arn:dynamo:sqs::{params.webhook}:webhook",
+            events=tuple(_EVENTS[event] for event in dict.fromkeys(params.events or _EVENTS)),
+            prefix=_encode_filter(params.prefix),
+            suffix=_encode_filter(params.suffix),
         )
 
         def edit(rules: Sequence[EventRule]) -> list[EventRule]:
-            others = [each for each in rules if _route_of(each) != _route_of(new)]
-            if len(others) >= RULES_MAX:
+            other_rules = [rule for rule in rules if _route_of(rule) != _route_of(new_rule)]
+            if len(other_rules) >= RULES_MAX:
                 raise bad_webhook(f"A bucket can have at most {RULES_MAX} notification rules.")
-            return [*others, new]
+            return [*other_rules, new_rule]
 
-        position = (await self.feed.read(found.name, None)).next
-        return self._describe(await self._change(request, found, edit, position))
+        position = (await self.feed.read(source.name, None)).next
+        return self._describe(await self._change(request, source, edit, position))
 
     @app.route("/v1/buckets/<bucket>/webhooks/<name>", methods=["DELETE"])
     @describe(
@@ -136,12 +136,14 @@ class WebhookRulesApi:
         A webhook restricted to this bucket is deleted too.
         """
         read_query(request, NO_PARAMETERS)
-        found = await self.coordinator.find_bucket(decode_bucket(bucket))
+        source = await self.coordinator.find_bucket(decode_bucket(bucket))
         name = decode_path(name.encode())
-        request.audit_note = AuditNote(target=f"{found.name} to {name}", is_change=True)
-        await self._change(request, found, lambda rules: [r for r in rules if r.target != name], "")
-        allowed = self.registry.all().get(name)
-        if allowed is not None and allowed.bucket_id == found.bucket_id:
+        request.audit_note = AuditNote(target=f"{source.name} to {name}", is_change=True)
+        await self._change(
+            request, source, lambda rules: [rule for rule in rules if rule.target != name], ""
+        )
+        webhook = self.registry.all().get(name)
+        if webhook is not None and webhook.bucket_id == source.bucket_id:
             await self.registry.remove(name)
         return Answer(204, [])
 
@@ -155,23 +157,28 @@ class WebhookRulesApi:
         start = WebhookStart(self.random_bytes(4).hex(), position, self.coordinator.wall_ms())
 
         def edit_document(properties: BucketProperties) -> dict[str, str]:
-            before = Notification.decode(properties.document(NOTIFICATION))
-            return {NOTIFICATION: before.with_rules(edit(before.rules), start).encode()}
+            notification = Notification.decode(properties.document(NOTIFICATION))
+            return {NOTIFICATION: notification.with_rules(edit(notification.rules), start).encode()}
 
         return await self.coordinator.change_documents(
             bucket.name, edit_document, client_left=request.has_client_left
         )
 
     def _describe(self, bucket: Bucket) -> Answer:
-        allowed = {
-            n: each for n, each in sorted(self.registry.all().items()) if each.is_for(bucket)
+        webhooks = {
+            name: registration
+            for name, registration in sorted(self.registry.all().items())
+            if registration.is_for(bucket)
         }
-        addresses = {name: parse_url(each.webhook.url).origin for name, each in allowed.items()}
+        addresses = {
+            name: parse_url(registration.webhook.url).origin
+            for name, registration in webhooks.items()
+        }
         rules = [
             _Rule(rule.target, addresses.get(rule.target), *_route_of(rule)[1:], rule.events)
             for rule in Notification.decode(bucket.properties.document(NOTIFICATION)).rules
         ]
-        return json_answer(_Rules(rules, [*allowed]))
+        return json_answer(_Rules(rules, [*webhooks]))
 
 
 def _encode_filter(text: str) -> str:

@@ -44,7 +44,9 @@ from dynamo.kernel.model.record import Version
 ID_CHARS_MAX = 255
 _BYTES_MAX = 256 * 1024
 _ROOT = "NotificationConfiguration"
-_FORMS: dict[str, Any] = {f"{x}Configuration": x for x in ("Queue", "Topic", "CloudFunction")}
+_FORMS: dict[str, Any] = {
+    f"{form}Configuration": form for form in ("Queue", "Topic", "CloudFunction")
+}
 _ARN = re.compile(r"arn:[\w-]{1,32}:(sqs|sns|lambda):[\w-]{0,32}:[\w.-]{1,64}:webhook", re.ASCII)
 _NEVER_SENT = re.compile(
     r"s3:(Object(Accessed|Restore|Tagging|Acl|Transition|Retention|Annotation)|Replication|Scanner"
@@ -65,10 +67,10 @@ class Notifications:
 
     @property
     def operations(self) -> Operations:
-        found = Operations()
-        found.route("GET /bucket?notification", "GetBucketNotification")(self.get)
-        found.route("PUT /bucket?notification", "PutBucketNotification")(self.put)
-        return found
+        operations = Operations()
+        operations.route("GET /bucket?notification", "GetBucketNotification")(self.get)
+        operations.route("PUT /bucket?notification", "PutBucketNotification")(self.put)
+        return operations
 
     async def get(self, store: S3Store, call: S3Call) -> Answer:
         notification = Notification.decode(read_configuration(call, NOTIFICATION))
@@ -80,24 +82,28 @@ class Notifications:
         root = parse(await read_document(store, call, _BYTES_MAX), _ROOT, call)
         if len(root) > RULES_MAX:
             raise invalid_argument(f"A bucket can have at most {RULES_MAX} notification rules.")
-        rules = [_read_rule(each, store.new_id()) for each in root]
+        rules = [_read_rule(entry, store.new_id()) for entry in root]
         if len({rule.id for rule in rules}) < len(rules):
             raise invalid_argument("Two rules have the same Id. Ids must be unique.")
         if call.known_bucket.properties.conflicts != "latest":
             _refuse_expiries(rules)
         position = ""
         if rules:
-            used = Notification.decode(call.known_bucket.properties.document(NOTIFICATION)).starts
-            known = (
-                n for n in self.webhooks.all() if self.webhooks.is_allowed(n, call.known_bucket)
+            used_names = Notification.decode(
+                call.known_bucket.properties.document(NOTIFICATION)
+            ).starts
+            allowed_names = (
+                name
+                for name in self.webhooks.all()
+                if self.webhooks.is_allowed(name, call.known_bucket)
             )
-            _require_webhooks(rules, {*known, *used})
+            _require_webhooks(rules, {*allowed_names, *used_names})
             position = (await self.feed.read(call.bucket, None)).next
         start = WebhookStart(store.new_id()[:8], position, store.coordinator.wall_ms())
 
         def edit(properties: BucketProperties) -> dict[str, str]:
-            before = Notification.decode(properties.document(NOTIFICATION))
-            return {NOTIFICATION: before.with_rules(rules, start).encode()}
+            notification = Notification.decode(properties.document(NOTIFICATION))
+            return {NOTIFICATION: notification.with_rules(rules, start).encode()}
 
         await change_configuration(store, call, edit)
         return Answer(200, [])
@@ -110,9 +116,9 @@ class Notifications:
         return meta if replaced is None else {UPLOADED: name_upload(replaced), **meta}
 
 
-def _require_webhooks(rules: list[EventRule], known: Collection[str]) -> None:
+def _require_webhooks(rules: list[EventRule], webhook_names: Collection[str]) -> None:
     for rule in rules:
-        if rule.target not in known:
+        if rule.target not in webhook_names:
             raise invalid_argument(
                 f"This node has no webhook named {rule.target!r} that this bucket may use. An "
                 "operator can create one with `dynamo webhook allow NAME URL`."
@@ -129,32 +135,34 @@ def _refuse_expiries(rules: list[EventRule]) -> None:
             )
 
 
-def _read_rule(entry: ElementTree.Element, spare_id: str) -> EventRule:
+def _read_rule(entry: ElementTree.Element, default_id: str) -> EventRule:
     form = _FORMS[entry.tag]
     arn = (child_text(entry, form) or "").strip()
-    rule_id = child_text(entry, "Id") or spare_id
+    rule_id = child_text(entry, "Id") or default_id
     if not _ARN.fullmatch(arn):
         raise invalid_argument("The destination must be a webhook: arn:dynamo:sqs::NAME:webhook.")
     if len(rule_id) > ID_CHARS_MAX:
         raise invalid_argument(f"The Id of a rule can have at most {ID_CHARS_MAX} characters.")
-    events = tuple(dict.fromkeys((each.text or "").strip() for each in entry.findall("Event")))
+    events = tuple(dict.fromkeys((child.text or "").strip() for child in entry.findall("Event")))
     rule = EventRule(id=rule_id, form=form, arn=arn, events=events, **_read_filter(entry))
-    offered = {f"s3:{name}" for each in EVENTS for name in (each, f"{each.partition(':')[0]}:*")}
+    supported_events = {
+        f"s3:{name}" for event in EVENTS for name in (event, f"{event.partition(':')[0]}:*")
+    }
     advice = "Use s3:ObjectCreated:* or s3:ObjectRemoved:*, which includes files that expire."
     for event in events:
-        if event not in offered and not _NEVER_SENT.fullmatch(event):
+        if event not in supported_events and not _NEVER_SENT.fullmatch(event):
             raise invalid_argument(f"{event[:100]!r} is not an event. {advice}")
-    if offered.isdisjoint(events):
+    if supported_events.isdisjoint(events):
         raise invalid_argument(f"A rule contains no supported event. {advice}")
     return rule
 
 
 def _read_filter(entry: ElementTree.Element) -> dict[str, str]:
-    found: dict[str, str] = {}
-    for each in entry.findall("Filter/S3Key/FilterRule"):
-        name = (child_text(each, "Name") or "").lower()
-        value = child_text(each, "Value") or ""
-        if name not in ("prefix", "suffix") or name in found:
+    filters: dict[str, str] = {}
+    for filter_rule in entry.findall("Filter/S3Key/FilterRule"):
+        name = (child_text(filter_rule, "Name") or "").lower()
+        value = child_text(filter_rule, "Value") or ""
+        if name not in ("prefix", "suffix") or name in filters:
             raise invalid_argument("A filter can only have one prefix and one suffix.")
         if len(unquote_to_bytes(value)) > KEY_BYTES_MAX:
             raise invalid_argument(f"A {name} can have at most {KEY_BYTES_MAX} bytes.")
@@ -163,8 +171,8 @@ def _read_filter(entry: ElementTree.Element) -> dict[str, str]:
                 f"A {name} does not support wildcards, so this rule would never match. Remove the "
                 "*, or write a literal asterisk as %2A."
             )
-        found[name] = value
-    return found
+        filters[name] = value
+    return filters
 
 
 def _write_rule(rule: EventRule) -> str:

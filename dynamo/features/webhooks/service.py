@@ -49,37 +49,42 @@ class Webhooks:
 
     @property
     def at_once(self) -> Mapping[str, int]:
-        return {name: each.webhook.requests_at_once for name, each in self.registry.all().items()}
+        return {
+            name: registration.webhook.requests_at_once
+            for name, registration in self.registry.all().items()
+        }
 
     def list_deliveries(self, bucket: Bucket) -> Iterable[Delivery]:
         notification = Notification.decode(bucket.properties.document(NOTIFICATION))
         for delivery in notification.list_deliveries():
-            allowed = self.registry.all().get(delivery.target)
-            if allowed is None:
+            registration = self.registry.all().get(delivery.target)
+            if registration is None:
                 yield delivery
-            elif not allowed.is_for(bucket):
+            elif not registration.is_for(bucket):
                 yield replace(delivery, target=f"{delivery.target} (not allowed)")
             else:
                 # The digest restarts the sender when the URL or token changes.
-                digest = blake2b(msgspec.json.encode(allowed.webhook), digest_size=8).hexdigest()
+                digest = blake2b(
+                    msgspec.json.encode(registration.webhook), digest_size=8
+                ).hexdigest()
                 yield replace(delivery, rules=f"{digest} {delivery.rules}")
 
     def find_problems(self, deliveries: Sequence[DeliveryStatus], now: float) -> Iterable[Problem]:
         return webhook_problems(deliveries, now)
 
     def make_sender(self, bucket: Bucket, delivery: Delivery) -> WebhookSender:
-        known = self.registry.all()
+        registrations = self.registry.all()
         self._receivers = {
             name: receiver
             for name, receiver in self._receivers.items()
-            if name in known and known[name].webhook == receiver.webhook
+            if name in registrations and registrations[name].webhook == receiver.webhook
         }
         if delivery.target not in self._receivers:
-            webhook = known[delivery.target].webhook
+            webhook = registrations[delivery.target].webhook
             self._receivers[delivery.target] = WebhookClient(webhook, self._http, self._wall_ms)
         receiver = self._receivers[delivery.target]
-        text = delivery.rules[delivery.rules.index("[") :]
-        rules = msgspec.json.decode(text, type=list[EventRule])
+        rules_json = delivery.rules[delivery.rules.index("[") :]
+        rules = msgspec.json.decode(rules_json, type=list[EventRule])
         return WebhookSender(receiver, EventWriter(bucket, rules, receiver.uploads))
 
 
@@ -113,12 +118,12 @@ class WebhookClient:
         if self._watch is None:
             self._watch = self._clock.callLater(limit.stuck_s, self._close_idle_if_stuck)
         try:
-            answer = await self.client.request(b"POST", path, headers, body, ahead=limit.most - 1)
-            if answer.status in _OVERLOADED:
-                limit.on_overload(self._clock.seconds(), self._read_pause(answer))
+            response = await self.client.request(b"POST", path, headers, body, ahead=limit.most - 1)
+            if response.status in _OVERLOADED:
+                limit.on_overload(self._clock.seconds(), self._read_pause(response))
             else:
                 limit.on_response(ticket, self._clock.seconds())
-            return answer.status
+            return response.status
         except NoAnswer as error:
             limit.on_timeout(ticket)
             advice = "If the receiver needs longer, raise the webhook's `timeout`."
@@ -139,11 +144,15 @@ class WebhookClient:
         if self._limit.is_stuck(self._clock.seconds()):
             self.client.close_idle()
 
-    def _read_pause(self, answer: TargetResponse) -> float:
+    def _read_pause(self, response: TargetResponse) -> float:
         """Return the seconds that `Retry-After` asks for (RFC 9110 §10.2.3), or 0."""
-        text = answer.headers.get(b"retry-after", b"").strip()
+        retry_after = response.headers.get(b"retry-after", b"").strip()
         with suppress(ValueError, IndexError, OverflowError):
-            return float(text) if text.isdigit() else stringToDatetime(text) - self._wall_ms() / 1e3
+            return (
+                float(retry_after)
+                if retry_after.isdigit()
+                else stringToDatetime(retry_after) - self._wall_ms() / 1e3
+            )
         return 0.0
 
     def _wait_for_ticket(self) -> Deferred[Ticket]:
@@ -201,6 +210,6 @@ class WebhookSender:
                 is_down=True,
             )
         if status >= 400:
-            why = f"The receiver returned status {status}."
-            raise DeliveryFailed(why, is_down=status in _RECEIVER_ERRORS)
+            reason = f"The receiver returned status {status}."
+            raise DeliveryFailed(reason, is_down=status in _RECEIVER_ERRORS)
         self._writer.record_sent(changes)

@@ -87,8 +87,10 @@ class WebhooksApi:
     def list_webhooks(self, request: Request) -> Answer:
         """List the webhooks to which buckets may send their events."""
         read_query(request, NO_PARAMETERS)
-        found = sorted(self.registry.all().items())
-        return json_answer(_Webhooks([self._describe(*each) for each in found]))
+        webhooks = sorted(self.registry.all().items())
+        return json_answer(
+            _Webhooks([self._describe(*named_webhook) for named_webhook in webhooks])
+        )
 
     @app.route("/v1/webhooks", methods=["POST"])
     @describe(
@@ -96,8 +98,8 @@ class WebhooksApi:
     )
     async def post_webhook(self, request: Request) -> Answer:
         """Register a webhook with a name derived from `url` and `only_for`."""
-        wanted = await read_json(request, _NewWebhook, BODY_BYTES_MAX)
-        return await self._store(name_target(wanted.url, wanted.only_for or ""), wanted)
+        params = await read_json(request, _NewWebhook, BODY_BYTES_MAX)
+        return await self._store(name_target(params.url, params.only_for or ""), params)
 
     @app.route("/v1/webhooks/<name>", methods=["PUT"])
     @describe(
@@ -109,8 +111,8 @@ class WebhooksApi:
     )
     async def put_webhook(self, request: Request, name: str) -> Answer:
         """Register or update a webhook. Pending events go to the new URL."""
-        wanted = await read_json(request, _NewWebhook, BODY_BYTES_MAX)
-        return await self._store(decode_path(name.encode()), wanted)
+        params = await read_json(request, _NewWebhook, BODY_BYTES_MAX)
+        return await self._store(decode_path(name.encode()), params)
 
     @app.route("/v1/webhooks/<name>", methods=["DELETE"])
     @describe(
@@ -132,43 +134,52 @@ class WebhooksApi:
             )
         return name
 
-    async def _store(self, name: str, wanted: _NewWebhook) -> Answer:
-        known = self.registry.all().get(self._check_name(name))
-        bucket_id = known.bucket_id if known else b""
-        if wanted.only_for is not None:
-            bucket = await self.coordinator.find_bucket(check_bucket(wanted.only_for))
+    async def _store(self, name: str, params: _NewWebhook) -> Answer:
+        existing = self.registry.all().get(self._check_name(name))
+        bucket_id = existing.bucket_id if existing else b""
+        if params.only_for is not None:
+            bucket = await self.coordinator.find_bucket(check_bucket(params.only_for))
             bucket_id = bucket.bucket_id
-        allowed = AllowedWebhook(_make_webhook(wanted, known.webhook if known else None), bucket_id)
-        await self.registry.store(name, allowed)
-        return json_answer(self._describe(name, allowed))
+        registration = AllowedWebhook(
+            _make_webhook(params, existing.webhook if existing else None), bucket_id
+        )
+        await self.registry.store(name, registration)
+        return json_answer(self._describe(name, registration))
 
-    def _describe(self, name: str, allowed: AllowedWebhook) -> WebhookJson:
-        bucket = self.coordinator.buckets.table.live.get(allowed.bucket_id)
-        only_for = bucket.name if bucket else "" if allowed.bucket_id else None
-        address = parse_url(allowed.webhook.url).origin
+    def _describe(self, name: str, registration: AllowedWebhook) -> WebhookJson:
+        bucket = self.coordinator.buckets.table.live.get(registration.bucket_id)
+        only_for = bucket.name if bucket else "" if registration.bucket_id else None
+        address = parse_url(registration.webhook.url).origin
         return WebhookJson(name, address, only_for, name in self.registry.configured)
 
 
-def _make_webhook(wanted: _NewWebhook, known: Webhook | None) -> Webhook:
-    """Validate the request, and return a new webhook or an updated copy of `known`."""
+def _make_webhook(params: _NewWebhook, existing: Webhook | None) -> Webhook:
+    """Validate the request, and return a new webhook or an updated copy of `existing`."""
     try:
-        origin = parse_url(wanted.url).origin
+        origin = parse_url(params.url).origin
     except ValueError as error:
         raise bad_webhook(f"The URL {error}.") from None
-    named = {k: v for k, v in msgspec.structs.asdict(wanted).items() if v is not UNSET}
-    del named["only_for"]
+    fields = {
+        name: value for name, value in msgspec.structs.asdict(params).items() if value is not UNSET
+    }
+    del fields["only_for"]
     try:
-        if wanted.ca:
-            named["ca"] = read_certificates(wanted.ca.encode())
-            read_authorities(named["ca"])
+        if params.ca:
+            fields["ca"] = read_certificates(params.ca.encode())
+            read_authorities(fields["ca"])
     except ValueError as error:
         raise bad_webhook(f"ca {error}.") from None
     for field in ("token", "secret"):
-        if not re.fullmatch("[ -~]*", named.get(field, "")):
+        if not re.fullmatch("[ -~]*", fields.get(field, "")):
             raise bad_webhook(f"The {field} may contain only printable ASCII characters.")
-    if known and known.token and wanted.token is UNSET and parse_url(known.url).origin != origin:
+    if (
+        existing
+        and existing.token
+        and params.token is UNSET
+        and parse_url(existing.url).origin != origin
+    ):
         raise bad_webhook("The stored token is not reused for a new address. Give the token again.")
-    return msgspec.structs.replace(known or Webhook(url=wanted.url), **named)
+    return msgspec.structs.replace(existing or Webhook(url=params.url), **fields)
 
 
 def bad_webhook(detail: str) -> BadRequest:

@@ -115,23 +115,23 @@ class TargetClient:
             self._timeout_s, answer_s or self._timeout_s, answer_bytes_max, ahead
         )
         size = len(body) if isinstance(body, bytes) else length
-        began = connector.clock.seconds()
+        started_at = connector.clock.seconds()
         while True:
             exchange = LimitedRequest(connector.clock, limits)
             producer = exchange.make_producer(body, size) if size else None
             try:
-                answer = await self._send(connector, exchange, method, path, fields, producer)
+                response = await self._send(connector, exchange, method, path, fields, producer)
                 break
             except ClosedEarly:
                 # The target may have closed an idle connection just as it was reused.
                 if not (exchange.is_on_old_connection and isinstance(body, bytes)):
                     raise
                 self._pool.closeCachedConnections()
-        for other in self._pool.running:
-            other.extend_timeout(connector.clock.seconds() - began)
-        if connector.forwarder is not None and answer.status == 407:
-            raise explain_refusal(connector.forwarder, self.url, answer.status)
-        return answer
+        for other_exchange in self._pool.running:
+            other_exchange.extend_timeout(connector.clock.seconds() - started_at)
+        if connector.forwarder is not None and response.status == 407:
+            raise explain_refusal(connector.forwarder, self.url, response.status)
+        return response
 
     async def _send(
         self,
@@ -147,7 +147,7 @@ class TargetClient:
             agent = Agent.usingEndpointFactory(connector.clock, endpoint, self._pool)
         else:
             agent = ProxyAgent(endpoint, connector.clock, self._pool)
-        responding = HTTPClient(_Verbatim(agent, self.url, exchange)).request(
+        pending_response = HTTPClient(_Verbatim(agent, self.url, exchange)).request(
             method.decode(),
             _ANY_ORIGIN + path,
             headers=headers,
@@ -158,7 +158,7 @@ class TargetClient:
         )
         self._pool.running[exchange] = None
         try:
-            return await exchange.follow(responding)
+            return await exchange.follow(pending_response)
         finally:
             del self._pool.running[exchange]
 
@@ -178,8 +178,8 @@ class TargetClient:
         return self._connector
 
 
-def _make_headers(connector: TargetConnector, given: Mapping[bytes, bytes]) -> Headers:
-    fields = {b"host": connector.url.authority.encode(), b"accept-encoding": b"identity", **given}
+def _make_headers(connector: TargetConnector, headers: Mapping[bytes, bytes]) -> Headers:
+    fields = {b"host": connector.url.authority.encode(), b"accept-encoding": b"identity", **headers}
     fields[DELIVERY_HEADER] = b"1"
     if connector.forwarder is not None and connector.forwarder.authorization:
         fields[b"proxy-authorization"] = connector.forwarder.authorization
@@ -209,8 +209,8 @@ class _Verbatim:
         bodyProducer: IBodyProducer | None = None,
     ) -> Deferred[IResponse]:
         assert headers is not None
-        accepted = headers.getRawHeaders(b"accept-encoding", [])
-        headers.setRawHeaders(b"accept-encoding", accepted[:1])  # Drop the gzip that treq added.
+        encodings = headers.getRawHeaders(b"accept-encoding", [])
+        headers.setRawHeaders(b"accept-encoding", encodings[:1])  # Drop the gzip that treq added.
         uri = self.url.origin.encode() + uri.removeprefix(_ANY_ORIGIN)
         return self.agent.request(method, uri, headers, bodyProducer).addCallback(self._hide)
 
@@ -262,11 +262,11 @@ class _Pool(HTTPConnectionPool):
         self.running: dict[LimitedRequest, None] = {}
 
     def getConnection(self, key: object, endpoint: Any) -> Deferred[Any]:
-        def assign(protocol: Any) -> Any:
+        def assign_connection(protocol: Any) -> Any:
             guard = protocol.transport
             if guard.is_closed and guard.uses:
                 return self.getConnection(key, endpoint)
             endpoint.exchange.use(guard)
             return _Connection(protocol, endpoint.path)
 
-        return super().getConnection("the target", endpoint).addCallback(assign)
+        return super().getConnection("the target", endpoint).addCallback(assign_connection)

@@ -50,10 +50,10 @@ class TargetConnector:
         if self.proxy is not None:
             await self.tcp.refuse_own_port(self.url)
             connect = partial(self._reach if self.forwarder else self._tunnel, self.proxy)
-        guards: Any = WrappingFactory(factory)
-        guards.protocol = GuardedTransport
-        guards.noisy = guards.wrappedFactory.noisy = False
-        return (await self._secure(connect, self.tls_creator, guards)).wrappedProtocol
+        guard_factory: Any = WrappingFactory(factory)
+        guard_factory.protocol = GuardedTransport
+        guard_factory.noisy = guard_factory.wrappedFactory.noisy = False
+        return (await self._secure(connect, self.tls_creator, guard_factory)).wrappedProtocol
 
     async def _secure(
         self, connect: _Connect, tls_creator: TlsCreator | None, factory: IProtocolFactory
@@ -69,15 +69,15 @@ class TargetConnector:
         try:
             return await self._secure(partial(self.tcp.connect, proxy.url), tls_creator, factory)
         except DeliveryFailed as error:
-            why = f"The proxy in the node's variable {proxy.variable} cannot be used. {error}"
-            raise DeliveryFailed(why, is_down=True) from None
+            reason = f"The proxy in the node's variable {proxy.variable} cannot be used. {error}"
+            raise DeliveryFailed(reason, is_down=True) from None
 
     async def _tunnel(self, proxy: Proxy, factory: IProtocolFactory) -> Any:
-        tunnels = Factory.forProtocol(_Tunnel)
-        tunnels.noisy = False
-        tunnel: _Tunnel = await self._reach(proxy, tunnels)
-        opened = tunnel.open(self.url, proxy.authorization)
-        status = await opened.addTimeout(TUNNEL_S, self.clock, lambda result, seconds: 0)
+        tunnel_factory = Factory.forProtocol(_Tunnel)
+        tunnel_factory.noisy = False
+        tunnel: _Tunnel = await self._reach(proxy, tunnel_factory)
+        pending_status = tunnel.open(self.url, proxy.authorization)
+        status = await pending_status.addTimeout(TUNNEL_S, self.clock, lambda result, seconds: 0)
         if not 200 <= status < 300:
             tunnel.transport.abortConnection()
             raise explain_refusal(proxy, self.url, status)
@@ -89,16 +89,16 @@ class TargetConnector:
 
 def explain_refusal(proxy: Proxy, target: TargetUrl, status: int) -> DeliveryFailed:
     """Return the error for a proxy's failure status. Status 0 means no response."""
-    why = f"The proxy {proxy.url.authority} "
+    reason = f"The proxy {proxy.url.authority} "
     if status == 407:
-        why += "rejected the credentials" if proxy.authorization else "requires a password"
-        why += f". Set {proxy.variable} of the node to {proxy.url.scheme}://USER:PASSWORD@"
-        why += f"{proxy.url.authority}, and restart the node."
+        reason += "rejected the credentials" if proxy.authorization else "requires a password"
+        reason += f". Set {proxy.variable} of the node to {proxy.url.scheme}://USER:PASSWORD@"
+        reason += f"{proxy.url.authority}, and restart the node."
     else:
-        why += f"returned {status}" if status else "did not respond"
-        why += f" when asked for {target.authority}. If that host needs no proxy, add it to "
-        why += "no_proxy of the node."
-    return DeliveryFailed(why, is_down=True)
+        reason += f"returned {status}" if status else "did not respond"
+        reason += f" when asked for {target.authority}. If that host needs no proxy, add it to "
+        reason += "no_proxy of the node."
+    return DeliveryFailed(reason, is_down=True)
 
 
 class _Tunnel(Protocol):
@@ -114,9 +114,9 @@ class _Tunnel(Protocol):
     def open(self, target: TargetUrl, authorization: bytes) -> Deferred[int]:
         """Send CONNECT, and return the proxy's status, or 0 if it does not respond."""
         authority = target.host_and_port.encode()
-        login = b"Proxy-Authorization: %b\r\n" % authorization if authorization else b""
+        auth_header = b"Proxy-Authorization: %b\r\n" % authorization if authorization else b""
         self.transport.write(
-            b"CONNECT %b HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (authority, authority, login)
+            b"CONNECT %b HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (authority, authority, auth_header)
         )
         self._opened = Deferred(lambda _: self.transport.abortConnection())
         return self._opened
@@ -127,8 +127,8 @@ class _Tunnel(Protocol):
             return
         self._head += data
         if re.search(rb"\n\r?\n", self._head) or len(self._head) > HEAD_BYTES_MAX:
-            status = re.match(rb"HTTP/1\.[01] (\d{3})\b", self._head)
-            self._answer(int(status[1]) if status else 0)
+            match = re.match(rb"HTTP/1\.[01] (\d{3})\b", self._head)
+            self._answer(int(match[1]) if match else 0)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._answer(0)

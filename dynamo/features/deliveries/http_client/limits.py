@@ -118,15 +118,16 @@ class LimitedRequest(Protocol):
         self._upload = _Upload(self, body, length)
         return self._upload
 
-    def follow(self, responding: Deferred[Any]) -> Deferred[TargetResponse]:
+    def follow(self, pending_response: Deferred[Any]) -> Deferred[TargetResponse]:
         """Return a Deferred for the full response. Cancelling it aborts the request."""
-        self._responding = responding
-        responding.addCallbacks(lambda response: response.deliverBody(self), self._explain)
+        self._responding = pending_response
+        pending_response.addCallbacks(lambda response: response.deliverBody(self), self._explain)
         return self._done
 
     def use(self, guard: GuardedTransport) -> None:
         """Attach the pooled connection, and start the timeout."""
-        self._guard, self.is_on_old_connection = guard, bool(guard.uses)
+        self._guard = guard
+        self.is_on_old_connection = bool(guard.uses)
         guard.exchange = self
         guard.uses += 1
         self.allow(self.limits.answer_s)
@@ -138,13 +139,13 @@ class LimitedRequest(Protocol):
         if seconds is not None and not self._is_over:
             self._timer = self._clock.callLater(seconds, self._end_late, seconds)
 
-    def extend_timeout(self, took_s: float) -> None:
+    def extend_timeout(self, duration_s: float) -> None:
         """Extend the timeout by the duration of a request that this one may have queued behind."""
         timer = self._timer
         if self._ahead and not self._status and timer is not None and timer.active():
             self._ahead -= 1
-            left_s = timer.getTime() - self._clock.seconds()
-            timer.reset(min(left_s + took_s, self.limits.answer_s))
+            remaining_s = timer.getTime() - self._clock.seconds()
+            timer.reset(min(remaining_s + duration_s, self.limits.answer_s))
 
     def _end_late(self, seconds: float) -> None:
         self._cut(NoAnswer(f"No response within {seconds:g} seconds."))
@@ -158,7 +159,9 @@ class LimitedRequest(Protocol):
     def on_headers(self, response: IResponse) -> None:
         """Save the response status and the unmodified headers."""
         self._status = response.code
-        self._headers = {name.lower(): v[-1] for name, v in response.headers.getAllRawHeaders()}
+        self._headers = {
+            name.lower(): values[-1] for name, values in response.headers.getAllRawHeaders()
+        }
 
     def on_connection_lost(self, reason: Failure) -> None:
         """Fail the request if the connection was lost before a response."""
@@ -230,19 +233,19 @@ class _Upload:
         """Fires when the transport resumes this producer. None unless paused."""
 
     def startProducing(self, consumer: IConsumer) -> Deferred[None]:
-        written: Deferred[None] = Deferred()
+        completion: Deferred[None] = Deferred()
 
-        def end(failure: Failure | None) -> None:
+        def on_finished(failure: Failure | None) -> None:
             if self._is_stopped:
-                return  # IBodyProducer forbids firing `written` after a stop.
+                return  # IBodyProducer forbids firing `completion` after a stop.
             if failure is None:
                 self._exchange.allow(self._exchange.limits.answer_s)
-                written.callback(None)
+                completion.callback(None)
             else:
                 self._exchange.fail(failure)
 
-        self._writing = Deferred.fromCoroutine(self._write(consumer)).addBoth(end)
-        return written
+        self._writing = Deferred.fromCoroutine(self._write(consumer)).addBoth(on_finished)
+        return completion
 
     async def _write(self, consumer: IConsumer) -> None:
         if isinstance(self._body, bytes):
@@ -254,19 +257,19 @@ class _Upload:
             self._exchange.allow(None)
 
     async def _write_pieces(self, consumer: IConsumer, data: bytes) -> None:
-        for at in range(0, len(data), PIECE_BYTES):
+        for offset in range(0, len(data), PIECE_BYTES):
             if self._resumed is not None:
                 self._exchange.allow(self._exchange.limits.piece_s)
                 await self._resumed
-            consumer.write(data[at : at + PIECE_BYTES])
+            consumer.write(data[offset : offset + PIECE_BYTES])
 
     def pauseProducing(self) -> None:
         self._resumed = self._resumed or Deferred()
 
     def resumeProducing(self) -> None:
-        resumed, self._resumed = self._resumed, None
-        if resumed is not None:
-            resumed.callback(None)
+        waiter, self._resumed = self._resumed, None
+        if waiter is not None:
+            waiter.callback(None)
 
     def stopProducing(self) -> None:
         self._is_stopped = True

@@ -23,9 +23,9 @@ class OwnPorts:
         advertise = self.settings.advertise
         yield from filter(None, (listen.api, listen.cluster, listen.s3, listen.admin, advertise.s3))
         for member in self.view.members():
-            for text in filter(None, (member.api, member.cluster, member.s3)):
+            for address_text in filter(None, (member.api, member.cluster, member.s3)):
                 with suppress(ValueError):
-                    address = Address.parse(text)
+                    address = Address.parse(address_text)
                     yield address
                     if address.host == advertise.cluster.host and listen.cluster.is_wildcard:
                         # The member runs on this machine, and may listen on all interfaces too.

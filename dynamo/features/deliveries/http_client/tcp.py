@@ -46,26 +46,26 @@ class TcpConnector:
     async def connect(self, url: TargetUrl, factory: IProtocolFactory) -> Any:
         """Connect to the first reachable address of a URL, and return the protocol."""
         listeners = await self._find_listeners(url.port)
-        why = f"The hostname {url.host} cannot be resolved."
+        reason = f"The hostname {url.host} cannot be resolved."
         for address in await self._resolve(url.host):
             if address in listeners or address.is_unspecified:
                 raise _own_port(url)
-            kind: Any = TCP4ClientEndpoint if address.version == 4 else TCP6ClientEndpoint
-            endpoint = kind(self._reactor, str(address), url.port, CONNECT_S)
+            endpoint_type: Any = TCP4ClientEndpoint if address.version == 4 else TCP6ClientEndpoint
+            endpoint = endpoint_type(self._reactor, str(address), url.port, CONNECT_S)
             try:
                 protocol = await endpoint.connect(factory)
             except ConnectionRefusedError:
-                why = f"Connection refused by {url.authority}."
+                reason = f"Connection refused by {url.authority}."
                 continue
             except ConnectError:
-                why = f"{url.authority} cannot be reached."
+                reason = f"{url.authority} cannot be reached."
                 continue
-            caller = read_ip(protocol.transport.getHost().host) or address
-            if any(can_reach(listener, address, caller) for listener in listeners):
+            local_address = read_ip(protocol.transport.getHost().host) or address
+            if any(can_reach(listener, address, local_address) for listener in listeners):
                 protocol.transport.abortConnection()
                 raise _own_port(url)
             return protocol
-        raise DeliveryFailed(why, is_down=True)
+        raise DeliveryFailed(reason, is_down=True)
 
     async def refuse_own_port(self, url: TargetUrl) -> None:
         """Raise `DeliveryFailed` if a proxied URL is known to point at a member.
@@ -74,24 +74,26 @@ class TcpConnector:
         """
         listeners = await self._find_listeners(url.port)
         for address in await self._resolve(url.host) if listeners else ():
-            is_local = address.is_loopback and any(each.is_unspecified for each in listeners)
+            is_local = address.is_loopback and any(
+                listener.is_unspecified for listener in listeners
+            )
             if address in listeners or address.is_unspecified or is_local:
                 raise _own_port(url)
 
     async def _find_listeners(self, port: int) -> list[IpAddress]:
         """Return the addresses at which members listen on a port."""
-        hosts = sorted({host for host, each in self._own_ports if each == port})
+        hosts = sorted({host for host, own_port in self._own_ports if own_port == port})
         return [address for host in hosts for address in await self._resolve(host)]
 
     async def _resolve(self, host: str) -> list[IpAddress]:
         """Return a host's IP addresses, or an empty list if resolution fails or times out."""
         if (address := read_ip(host)) is not None:
             return [address]
-        look_up = self._look_ups.get(host)
-        if look_up is None or look_up.good_until < self._reactor.seconds():
-            look_up = self._look_ups[host] = _DnsLookup(self._reactor)
-            self._reactor.nameResolver.resolveHostName(look_up, host)
-        return await look_up.wait()
+        lookup = self._look_ups.get(host)
+        if lookup is None or lookup.good_until < self._reactor.seconds():
+            lookup = self._look_ups[host] = _DnsLookup(self._reactor)
+            self._reactor.nameResolver.resolveHostName(lookup, host)
+        return await lookup.wait()
 
 
 @implementer(IResolutionReceiver)
@@ -109,17 +111,17 @@ class _DnsLookup:
 
     async def wait(self) -> list[IpAddress]:
         if self.good_until == inf:
-            done: Deferred[None] = Deferred(self._waiting.pop)
-            self._waiting[done] = None
-            await done.addTimeout(CONNECT_S, self._clock, lambda result, seconds: None)
+            waiter: Deferred[None] = Deferred(self._waiting.pop)
+            self._waiting[waiter] = None
+            await waiter.addTimeout(CONNECT_S, self._clock, lambda result, seconds: None)
         return list(self._addresses)[:ADDRESSES_MAX]
 
     def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
         """Do nothing, because a lookup cannot be cancelled."""
 
     def addressResolved(self, address: Any) -> None:
-        if (found := read_ip(address.host)) is not None:
-            self._addresses[found] = None
+        if (ip_address := read_ip(address.host)) is not None:
+            self._addresses[ip_address] = None
 
     def resolutionComplete(self) -> None:
         self.good_until = self._clock.seconds() + DNS_CACHE_S

@@ -33,9 +33,9 @@ _CAUSES = {
 class Untrusted(SSL.Error):
     """A certificate verification failure, with the reason."""
 
-    def __init__(self, why: str) -> None:
+    def __init__(self, reason: str) -> None:
         super().__init__([("", "", "certificate verify failed")])  # Twisted reads this form.
-        self.why = f"The certificate is not valid. {why}"
+        self.why = f"The certificate is not valid. {reason}"
 
 
 @implementer(IOpenSSLClientConnectionCreator)
@@ -61,24 +61,28 @@ class TlsCreator:
             connection.set_tlsext_host_name(self._host.encode())
         return connection
 
-    def _is_accepted(self, _: Any, shown: crypto.X509, error: int, depth: int, is_ok: int) -> bool:
+    def _is_accepted(
+        self, _: Any, certificate: crypto.X509, error_code: int, depth: int, is_ok: int
+    ) -> bool:
         """Return True, or raise `Untrusted`. pyOpenSSL lets the handshake fail with that error."""
         if not is_ok:
-            raise Untrusted(_CAUSES.get(error, f"OpenSSL verification error {error}."))
-        if depth == 0 and not self._is_named_in(shown):
+            raise Untrusted(_CAUSES.get(error_code, f"OpenSSL verification error {error_code}."))
+        if depth == 0 and not self._is_named_in(certificate):
             raise Untrusted(
                 f"Its subjectAltName does not include {self._host}. Use a hostname that it lists."
             )
         return True
 
-    def _is_named_in(self, shown: crypto.X509) -> bool:
+    def _is_named_in(self, certificate: crypto.X509) -> bool:
         try:
-            extensions = shown.to_cryptography().extensions
+            extensions = certificate.to_cryptography().extensions
             names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         except Exception:  # Reject certificates that cannot be parsed.
             return False
         if (address := read_ip(self._host)) is not None:
             return address in names.get_values_for_type(x509.IPAddress)
         # A wildcard stands for exactly one label, the first (RFC 9525 §6.3).
-        fitting = {self._host, f"*.{self._host.partition('.')[2]}"}
-        return any(name.lower() in fitting for name in names.get_values_for_type(x509.DNSName))
+        matching_names = {self._host, f"*.{self._host.partition('.')[2]}"}
+        return any(
+            name.lower() in matching_names for name in names.get_values_for_type(x509.DNSName)
+        )

@@ -16,13 +16,13 @@ def read_ip(host: str) -> IpAddress | None:
     return getattr(address, "ipv4_mapped", None) or address
 
 
-def can_reach(listener: IpAddress, called: IpAddress, caller: IpAddress) -> bool:
-    """Return True if a connection from `caller` to `called` could reach `listener`.
+def can_reach(listener: IpAddress, destination: IpAddress, source: IpAddress) -> bool:
+    """Return True if a connection from `source` to `destination` could reach `listener`.
 
     A wildcard listener is assumed to be on the caller's machine.
     """
-    if called.is_unspecified:
+    if destination.is_unspecified:
         return True  # The OS treats the unspecified address as localhost.
     if listener.is_unspecified:
-        return called.is_loopback or called == caller
-    return called == listener
+        return destination.is_loopback or destination == source
+    return destination == listener

@@ -4,7 +4,7 @@ New, failed and repeatedly rejected changes have separate queues with independen
 bad file cannot block the rest. If a failure is attributable to specific files (`Backlog.refuse`),
 each backs off individually instead, longer for larger files.
 
-`position` and the retry list `set_aside` are checkpointed together. Every undelivered change is
+`position` and the retry list are checkpointed together. Every undelivered change is
 after the position or in that list, so the position can advance past failed changes.
 """
 
@@ -24,8 +24,11 @@ from dynamo.features.feed.rules.changes import Change
 FAILURES_FREE = 2
 """Consecutive failures before a queue starts to back off."""
 
-PAUSE_MIN_S, PAUSE_MAX_S = 0.05, 5.0
-"""Initial and maximum exponential backoff of a queue."""
+PAUSE_MIN_S = 0.05
+"""Initial exponential backoff of a queue."""
+
+PAUSE_MAX_S = 5.0
+"""Maximum exponential backoff of a queue."""
 
 PAUSE_REFUSED_S = 0.1
 """Maximum queue backoff while the target is up. It is short because other files may succeed."""
@@ -39,8 +42,11 @@ QUICK_RETRIES_S = (0.2, 1.0)
 SMALL_BYTES = 64 * 1024
 """Up to this size, a transfer's cost is dominated by request overhead."""
 
-BACKOFF_SMALL_S, BACKOFF_MAX_S = 15.0, 7 * 86400.0
-"""Maximum backoff for a small file, and for any file."""
+BACKOFF_SMALL_S = 15.0
+"""Maximum backoff for a small file."""
+
+BACKOFF_MAX_S = 7 * 86400.0
+"""Maximum backoff for any file."""
 
 RETRIES_BESIDE_NEW = 2
 """Maximum concurrent retries of rejected files while new changes are queued."""
@@ -111,12 +117,18 @@ class Backlog:
     """The undelivered changes for one target and bucket, at most one per file."""
 
     def __init__(
-        self, position: str, since_ms: int, set_aside: Iterable[Change] = (), refused: int = 0
+        self,
+        position: str,
+        since_ms: int,
+        retry_list: Iterable[Change] = (),
+        refused_count: int = 0,
     ) -> None:
-        """Resume from a checkpoint and its retry list, which starts with `refused` rejected
+        """Resume from a checkpoint and its retry list, which starts with `refused_count` rejected
         files."""
-        self.position, self.since_ms = position, since_ms
-        """The feed position to checkpoint, and its `ChangePage.since_ms`."""
+        self.position = position
+        """The feed position to checkpoint."""
+        self.since_ms = since_ms
+        """The `ChangePage.since_ms` of `position`."""
         self._new = _Queue(PAUSE_REFUSED_S)
         self._again = _Queue(PAUSE_REFUSED_S)
         self._refused = _Queue(PAUSE_MAX_S)
@@ -126,11 +138,11 @@ class Backlog:
         """Heap of (retry time, key). It may contain stale entries."""
         self._pages: deque[_Page] = deque()
         self._successes = 0
-        self._files = {each.key: _File(each, self._again, None, 0, 1) for each in set_aside}
+        self._files = {change.key: _File(change, self._again, None, 0, 1) for change in retry_list}
         self._set_aside = len(self._files)
         self._refused_count = 0
-        for at, file in enumerate(self._files.values()):
-            if at < refused:
+        for index, file in enumerate(self._files.values()):
+            if index < refused_count:
                 file.lane = self._rested
                 file.tries = len(QUICK_RETRIES_S)
                 self._set_rejected(file, is_refused=True)
@@ -171,18 +183,20 @@ class Backlog:
     @property
     def due(self) -> float:
         """When `take` will next return changes, or infinity if nothing is scheduled."""
-        resting = self._backoff_heap
-        while resting and not self._is_backing_off(*resting[0]):
-            heappop(resting)
-        return min(*(lane.due for lane in self._lanes), resting[0][0] if resting else inf)
+        heap = self._backoff_heap
+        while heap and not self._is_backing_off(*heap[0]):
+            heappop(heap)
+        return min(*(lane.due for lane in self._lanes), heap[0][0] if heap else inf)
 
     def add(self, changes: Iterable[Change], position: str, since_ms: int) -> None:
         """Queue a feed page's changes. `position` is the position after that page."""
         pages = self._pages
         while len(pages) > 1 and not pages[-1].open:
-            done = pages.pop()  # Merge finished pages, so they do not pile up behind a slow file.
-            pages[-1].next = done.next
-            pages[-1].since_ms = done.since_ms
+            finished_page = (
+                pages.pop()
+            )  # Merge finished pages, so they do not pile up behind a slow file.
+            pages[-1].next = finished_page.next
+            pages[-1].since_ms = finished_page.since_ms
         page = _Page(position, since_ms, 1)
         pages.append(page)
         for change in changes:
@@ -214,24 +228,24 @@ class Backlog:
         `bytes_max`, which would delay the others.
         """
         while self._backoff_heap and self._backoff_heap[0][0] <= now:
-            until, key = heappop(self._backoff_heap)
-            if self._is_backing_off(until, key):
+            retry_at, key = heappop(self._backoff_heap)
+            if self._is_backing_off(retry_at, key):
                 self._end_backoff(self._files[key])
         is_new_first = self._rested.sending >= RETRIES_BESIDE_NEW and self._new.due <= now
         for lane in self._lanes:
             if lane.waiting and lane.due <= now and not (lane is self._rested and is_new_first):
                 lane.sending += 1
-                taken: list[Change] = []
+                batch: list[Change] = []
                 for _ in range(min(count, len(lane.waiting)) if lane is self._new else 1):
                     version = lane.waiting[0].change.version
                     is_large = version is not None and version.size > bytes_max
-                    if not (is_large and taken):
+                    if not (is_large and batch):
                         file = lane.waiting.popleft()
                         file.is_sending = True
-                        taken.append(file.change)
+                        batch.append(file.change)
                     if is_large:
                         break
-                return taken
+                return batch
         return []
 
     def succeed(self, changes: Sequence[Change]) -> None:
@@ -250,10 +264,10 @@ class Backlog:
         """Record that the files in `sizes` failed, and the rest of the batch was delivered.
 
         A size of None marks a local failure. Return the number of rejected files that were dropped
-        because the retry list has reached its capacity, `room`.
+        because the retry list has reached its capacity.
         """
         lane = self._files[changes[0].key].lane
-        dropped = 0
+        dropped_count = 0
         for change in changes:
             file = self._files[change.key]
             if change.key not in sizes:
@@ -262,11 +276,11 @@ class Backlog:
             elif (size := sizes[change.key]) is not None:
                 if file.page is not None and self._set_aside >= room:
                     self._remove(file)
-                    dropped += 1
+                    dropped_count += 1
                 else:
                     self._back_off(file, size, now)
-        if others := [each for each in changes if sizes.get(each.key, 0) is None]:
-            self.fail(others, now, is_down=False, room=room)
+        if local_failures := [change for change in changes if sizes.get(change.key, 0) is None]:
+            self.fail(local_failures, now, is_down=False, room=room)
         else:
             lane.sending -= 1
             if lane is self._refused and len(sizes) == len(changes):
@@ -274,12 +288,12 @@ class Backlog:
             else:
                 lane.failures = 0
                 lane.not_before = -inf
-        return dropped
+        return dropped_count
 
     def fail(self, changes: Sequence[Change], now: float, *, is_down: bool, room: int) -> bool:
         """Record a failed attempt. Return False if the file was already marked as rejected.
 
-        `room` is the capacity of the retry list.
+        `room` limits the length of the retry list.
         """
         lane = self._files[changes[0].key].lane
         lane.sending -= 1
@@ -304,8 +318,8 @@ class Backlog:
     def _end_attempt(self, file: _File) -> None:
         file.is_sending = file.has_changed = False
         if file.newer is not None:
-            (newer, page), file.newer = file.newer, None
-            file.change = _join(file.change, newer)
+            (newer_change, page), file.newer = file.newer, None
+            file.change = _join(file.change, newer_change)
             file.has_changed = True
             self._release(page)
 
@@ -313,9 +327,9 @@ class Backlog:
         self._remove(file)
         if file.is_refused and not file.has_changed:
             # The target accepted a file that it had rejected, so retry the others now.
-            resting, self._backoff_heap = self._backoff_heap, []
-            for until, key in sorted(resting):
-                if self._is_backing_off(until, key):
+            backoffs, self._backoff_heap = self._backoff_heap, []
+            for retry_at, key in sorted(backoffs):
+                if self._is_backing_off(retry_at, key):
                     self._end_backoff(self._files[key])
 
     def _remove(self, file: _File) -> None:
@@ -340,8 +354,8 @@ class Backlog:
         file.retry_at = now + rest_s(1 if file.has_changed else file.tries, size)
         heappush(self._backoff_heap, (file.retry_at, file.change.key))
 
-    def _is_backing_off(self, until: float, key: str) -> bool:
-        return key in self._files and self._files[key].retry_at == until
+    def _is_backing_off(self, retry_at: float, key: str) -> bool:
+        return key in self._files and self._files[key].retry_at == retry_at
 
     def _end_backoff(self, file: _File) -> None:
         file.retry_at = None
@@ -370,9 +384,9 @@ class Backlog:
             file.page = None
             self._set_aside += 1
 
-    def _queue_for_retry(self, file: _File, room: int) -> bool:
+    def _queue_for_retry(self, file: _File, capacity: int) -> bool:
         """Move a failed file to a retry queue. Return False if the retry list is full."""
-        if file.page is not None and self._set_aside >= room:
+        if file.page is not None and self._set_aside >= capacity:
             return False
         self._put_aside(file)
         file.tries += 1
@@ -390,9 +404,9 @@ class Backlog:
     def _release(self, page: _Page) -> None:
         page.open -= 1
         while self._pages and not self._pages[0].open:
-            done = self._pages.popleft()
-            self.position = done.next
-            self.since_ms = done.since_ms
+            finished_page = self._pages.popleft()
+            self.position = finished_page.next
+            self.since_ms = finished_page.since_ms
 
 
 def _join(older: Change, newer: Change) -> Change:

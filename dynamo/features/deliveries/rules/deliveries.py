@@ -147,5 +147,5 @@ def sending_order(members: Sequence[str], bucket_id: bytes, delivery: Delivery) 
     """Rank the members that may run a delivery. All nodes compute the same order."""
     names = sorted(members)
     digest = blake2b(bucket_id + f"{delivery.kind}/{delivery.id}".encode(), digest_size=4).digest()
-    first = int.from_bytes(digest) % max(1, len(names))
-    return names[first:] + names[:first]
+    offset = int.from_bytes(digest) % max(1, len(names))
+    return names[offset:] + names[:offset]

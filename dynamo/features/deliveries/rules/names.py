@@ -6,9 +6,9 @@ import re
 from hashlib import blake2b
 
 
-def name_target(url: str, used_for: str) -> str:
+def name_target(url: str, purpose: str) -> str:
     """Derive a name from the URL's host and a hash, without exposing secrets."""
     address = url.split("://")[-1].partition("/")[0].partition("?")[0].rpartition("@")[2]
     host = re.sub(r"[^A-Za-z0-9.]+", "-", address)
-    digest = blake2b(f"{url} {used_for}".encode(), digest_size=3).hexdigest()
+    digest = blake2b(f"{url} {purpose}".encode(), digest_size=3).hexdigest()
     return f"{host[:50].strip('.-') or 'store'}-{digest}"

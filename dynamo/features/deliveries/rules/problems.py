@@ -46,43 +46,49 @@ class TargetMessages:
     after_gap: str
 
 
-def target_problems(deliveries: Statuses, now: float, words: TargetMessages) -> Iterator[Problem]:
+def target_problems(
+    deliveries: Statuses, now: float, messages: TargetMessages
+) -> Iterator[Problem]:
     """Yield the problems of targets of one kind. `now` is in seconds since the epoch."""
 
-    def fails(delivery: DeliveryStatus) -> bool:
+    def is_failing(delivery: DeliveryStatus) -> bool:
         since_ms = delivery.failing_since_ms
         return _is(delivery, "failing") and since_ms > 0 and now - since_ms / 1000 >= FAILS_S
 
     rules: dict[str, tuple[Callable[[DeliveryStatus], bool], Describe]] = {
-        "fails": (lambda d: fails(d) and not d.is_unreadable, _fails),
-        "waits": (lambda d: fails(d) and d.is_unreadable, _unreadable),
-        "unserved": (lambda d: d.state == "unserved", _unserved),
-        "refuses": (lambda d: d.refused > 0 and not fails(d), _refuses),
-        "behind": (lambda d: _is(d, "sending") and d.behind_s >= BEHIND_S, _behind),
-        "gap": (lambda d: is_recent(d.gap_ms, now), _gap),
+        "fails": (lambda status: is_failing(status) and not status.is_unreadable, _fails),
+        "waits": (lambda status: is_failing(status) and status.is_unreadable, _unreadable),
+        "unserved": (lambda status: status.state == "unserved", _unserved),
+        "refuses": (lambda status: status.refused > 0 and not is_failing(status), _refuses),
+        "behind": (lambda status: _is(status, "sending") and status.behind_s >= BEHIND_S, _behind),
+        "gap": (lambda status: is_recent(status.gap_ms, now), _gap),
     }
     for code, (applies, describe) in rules.items():
-        yield from once_per_target(filter(applies, deliveries), code, describe, words)
+        yield from once_per_target(filter(applies, deliveries), code, describe, messages)
 
 
 def once_per_target(
-    deliveries: Iterable[DeliveryStatus], code: str, describe: Describe, words: TargetMessages
+    deliveries: Iterable[DeliveryStatus], code: str, describe: Describe, messages: TargetMessages
 ) -> Iterator[Problem]:
     """Yield a problem for each target of these deliveries."""
     by_target: dict[str, list[DeliveryStatus]] = {}
     for delivery in deliveries:
         by_target.setdefault(delivery.title or delivery.target, []).append(delivery)
     severity: Severity = "note" if code == "behind" else "warn"
-    for target, found in sorted(by_target.items()):
-        says, means, remedy = describe(found, words)
-        says = f"The {words.noun} {target} {says}."
-        yield Problem(f"{words.noun}_{code}", severity, target, says, means, (Remedy(remedy),))
+    for target, statuses in sorted(by_target.items()):
+        summary, details, remedy = describe(statuses, messages)
+        summary = f"The {messages.noun} {target} {summary}."
+        yield Problem(
+            f"{messages.noun}_{code}", severity, target, summary, details, (Remedy(remedy),)
+        )
 
 
 def sort_by_urgency(problems: Iterable[Problem]) -> list[Problem]:
     """Sort problems by urgency, regardless of target type."""
-    ranks = {matter: rank for rank, matter in enumerate(URGENCY_ORDER)}
-    return sorted(problems, key=lambda each: ranks.get(each.code.partition("_")[2], len(ranks)))
+    ranks = {suffix: rank for rank, suffix in enumerate(URGENCY_ORDER)}
+    return sorted(
+        problems, key=lambda problem: ranks.get(problem.code.partition("_")[2], len(ranks))
+    )
 
 
 def is_recent(time_ms: int, now: float) -> bool:
@@ -94,70 +100,81 @@ def format_examples(names: Sequence[str], count: int) -> str:
     """Format a list such as "a, b and 5 others". `count` is the total number of items."""
     if count <= NAMES_MAX:
         return format_names(names)
-    shown = sorted(names)[: NAMES_MAX - 1]
-    return f"{', '.join(shown)} and {count - len(shown):,} others"
+    examples = sorted(names)[: NAMES_MAX - 1]
+    return f"{', '.join(examples)} and {count - len(examples):,} others"
 
 
 def _is(delivery: DeliveryStatus, state: str) -> bool:
     """Return True if a delivery is in `state` for a reason other than rejected files."""
-    refused = min(delivery.refused, REFUSED_FEW) if state == "failing" else delivery.refused
-    only_refused = 0 < delivery.waiting <= refused and not delivery.has_more
-    return delivery.state == state and not only_refused
+    refused_count = min(delivery.refused, REFUSED_FEW) if state == "failing" else delivery.refused
+    has_only_refused = 0 < delivery.waiting <= refused_count and not delivery.has_more
+    return delivery.state == state and not has_only_refused
 
 
-def _fails(found: Statuses, words: TargetMessages) -> Words:
-    last = max(found, key=lambda delivery: delivery.last_error_ms)
-    means = f"{last.last_error} {_waiting(found)} Delivery resumes when the target recovers."
-    return "is unreachable or rejects requests", means, words.if_failing
+def _fails(statuses: Statuses, messages: TargetMessages) -> Words:
+    latest_failure = max(statuses, key=lambda delivery: delivery.last_error_ms)
+    details = (
+        f"{latest_failure.last_error} {_waiting(statuses)} Delivery resumes when the "
+        "target recovers."
+    )
+    return "is unreachable or rejects requests", details, messages.if_failing
 
 
-def _unreadable(found: Statuses, words: TargetMessages) -> Words:
-    buckets = name_buckets(found)
-    means = f"{found[0].last_error} Changes to {buckets} will be sent later, and none is lost."
+def _unreadable(statuses: Statuses, messages: TargetMessages) -> Words:
+    buckets = name_buckets(statuses)
+    details = f"{statuses[0].last_error} Changes to {buckets} will be sent later, and none is lost."
     remedy = "Start the nodes that are down. No action is needed on the target."
-    return "is waiting for nodes of this cluster", means, remedy
+    return "is waiting for nodes of this cluster", details, remedy
 
 
-def _unserved(found: Statuses, words: TargetMessages) -> Words:
-    means = f"Changes to {name_buckets(found)} are not being sent."
-    return "is not configured on any running node", means, words.if_unserved
+def _unserved(statuses: Statuses, messages: TargetMessages) -> Words:
+    details = f"Changes to {name_buckets(statuses)} are not being sent."
+    return "is not configured on any running node", details, messages.if_unserved
 
 
-def _refuses(found: Statuses, words: TargetMessages) -> Words:
-    count = sum(delivery.refused for delivery in found)
-    files = "more than " * any(d.has_more_refused for d in found) + format_count(count, "file")
-    examples = format_examples([f"{d.bucket}/{k}" for d in found for k in d.refused_keys], count)
-    means = f"The target lacks {files}: {examples}. {found[0].last_error} All other files are sent."
-    return "rejects some files", means, words.if_refusing
+def _refuses(statuses: Statuses, messages: TargetMessages) -> Words:
+    count = sum(delivery.refused for delivery in statuses)
+    files = "more than " * any(status.has_more_refused for status in statuses) + format_count(
+        count, "file"
+    )
+    examples = format_examples(
+        [f"{status.bucket}/{key}" for status in statuses for key in status.refused_keys], count
+    )
+    details = (
+        f"The target lacks {files}: {examples}. {statuses[0].last_error} All other files are sent."
+    )
+    return "rejects some files", details, messages.if_refusing
 
 
-def _behind(found: Statuses, words: TargetMessages) -> Words:
+def _behind(statuses: Statuses, messages: TargetMessages) -> Words:
     remedy = "If the target does not catch up, check its throughput and any bandwidth limit."
-    return "is far behind", _waiting(found), remedy
+    return "is far behind", _waiting(statuses), remedy
 
 
-def _gap(found: Statuses, words: TargetMessages) -> Words:
-    means = (
-        f"The target lagged beyond the change feed's retention for {name_buckets(found)}. It "
+def _gap(statuses: Statuses, messages: TargetMessages) -> Words:
+    details = (
+        f"The target lagged beyond the change feed's retention for {name_buckets(statuses)}. It "
         "receives all existing files, but may still have files that were deleted meanwhile."
     )
-    return "may have missed deletes", means, words.after_gap
+    return "may have missed deletes", details, messages.after_gap
 
 
-def name_buckets(found: Statuses) -> str:
-    return format_names({delivery.bucket for delivery in found})
+def name_buckets(statuses: Statuses) -> str:
+    return format_names({delivery.bucket for delivery in statuses})
 
 
-def _waiting(found: Statuses) -> str:
+def _waiting(statuses: Statuses) -> str:
     """Describe the size and age of the backlog."""
-    count = sum(delivery.waiting for delivery in found)
+    count = sum(delivery.waiting for delivery in statuses)
     if not count:
-        return f"Changes to {name_buckets(found)} are pending."
+        return f"Changes to {name_buckets(statuses)} are pending."
     changes = format_count(count, "change")
-    if any(delivery.has_more for delivery in found):
+    if any(delivery.has_more for delivery in statuses):
         changes = f"More than {changes}"
-    oldest = format_time(max(delivery.behind_s for delivery in found))
-    wait = (
-        f"has been pending for {oldest}" if count == 1 else f"are pending, the oldest for {oldest}"
+    oldest_age = format_time(max(delivery.behind_s for delivery in statuses))
+    pending_phrase = (
+        f"has been pending for {oldest_age}"
+        if count == 1
+        else f"are pending, the oldest for {oldest_age}"
     )
-    return f"{changes} of {name_buckets(found)} {wait}."
+    return f"{changes} of {name_buckets(statuses)} {pending_phrase}."

@@ -24,13 +24,13 @@ class Proxy(NamedTuple):
 
 def find_proxy(proxies: Proxies, target: TargetUrl) -> Proxy | None:
     """Return the proxy for a target, or None. Raise `ValueError` if its variable is invalid."""
-    text = proxies.https if target.scheme == "https" else proxies.http
+    proxy_url = proxies.https if target.scheme == "https" else proxies.http
     entries = re.findall(r"[^\s,]+", proxies.exceptions.lower())
-    if not text or any(_is_excepted(target, entry) for entry in entries):
+    if not proxy_url or any(_is_excepted(target, entry) for entry in entries):
         return None
     is_local = _is_loopback(target.host)
     try:
-        proxy = _parse_proxy(text, f"{target.scheme}_proxy")
+        proxy = _parse_proxy(proxy_url, f"{target.scheme}_proxy")
     except ValueError:
         if is_local:
             return None
@@ -39,9 +39,11 @@ def find_proxy(proxies: Proxies, target: TargetUrl) -> Proxy | None:
     return None if is_local and not _is_loopback(proxy.url.host) else proxy
 
 
-def _parse_proxy(text: str, variable: str) -> Proxy:
-    scheme, _, rest = text.partition("://") if "://" in text else ("http", "", text)
-    user, _, authority = rest.rpartition("@")
+def _parse_proxy(proxy_url: str, variable: str) -> Proxy:
+    scheme, _, location = (
+        proxy_url.partition("://") if "://" in proxy_url else ("http", "", proxy_url)
+    )
+    userinfo, _, authority = location.rpartition("@")
     try:
         url = parse_url(f"{scheme}://{authority}")
     except ValueError:
@@ -50,16 +52,18 @@ def _parse_proxy(text: str, variable: str) -> Proxy:
             "http://USER:PASSWORD@HOST:PORT. Correct it, or add the target's host to no_proxy, "
             "and restart the node."
         ) from None
-    login = unquote_to_bytes((user if ":" in user else f"{user}:").encode(errors="surrogateescape"))
-    return Proxy(url, variable, b"Basic " + base64.b64encode(login) if user else b"")
+    credentials = unquote_to_bytes(
+        (userinfo if ":" in userinfo else f"{userinfo}:").encode(errors="surrogateescape")
+    )
+    return Proxy(url, variable, b"Basic " + base64.b64encode(credentials) if userinfo else b"")
 
 
 def _is_excepted(target: TargetUrl, entry: str) -> bool:
     """Return True if a `no_proxy` entry matches the target's domain, address or network."""
-    if found := re.fullmatch(r"(\[.*\]|[^:]*):([0-9]{1,5})", entry):
-        if int(found[2]) != target.port:
+    if match := re.fullmatch(r"(\[.*\]|[^:]*):([0-9]{1,5})", entry):
+        if int(match[2]) != target.port:
             return False
-        entry = found[1]
+        entry = match[1]
     if entry == "*":
         return True
     if (address := read_ip(target.host)) is None:

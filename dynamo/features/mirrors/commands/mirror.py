@@ -83,41 +83,41 @@ def add(
     deletes = "none" if no_deletes else deletes
     client = session.client(ADD_S)
     source = read_path(place)
-    found = re.fullmatch(r"((\w+://)?[^/]+)(?:/([^/]*)/?)?", target)
-    if found is None:
+    match = re.fullmatch(r"((\w+://)?[^/]+)(?:/([^/]*)/?)?", target)
+    if match is None:
         raise click.UsageError(
             "The target must be a URL or remote, optionally with /BUCKET. A target prefix is not "
             "supported."
         )
-    remote = found[1]
-    target_bucket = found[3] or source.bucket
-    if found[2]:
+    remote = match[1]
+    target_bucket = match[3] or source.bucket
+    if match[2]:
         client.ask("GET", f"/v1/buckets/{quoted(source.bucket)}")
-        wanted = {**read_remote(remote, **options), "prefix": source.key}
-        remote = _add_remote(client, wanted, f"{source.bucket}/{target_bucket}")
+        remote_body = {**read_remote(remote, **options), "prefix": source.key}
+        remote = _add_remote(client, remote_body, f"{source.bucket}/{target_bucket}")
     elif any(value is not None for value in options.values()):
         raise click.UsageError(
             "--limit, --ca and --region require a URL. For a named remote, use `dynamo remote add`."
         )
     body: dict[str, Any] = {"remote": remote, "bucket": target_bucket, "prefix": source.key}
-    before = {each["id"]: each for each in _find_all(client, source.bucket)}
+    old_mirrors = {mirror["id"]: mirror for mirror in _find_all(client, source.bucket)}
     body |= {"deletes": _DELETES[deletes]} if deletes else {}
-    answer = client.ask("POST", f"/v1/buckets/{quoted(source.bucket)}/mirrors", body=body)
-    made = answer.json()
-    text = f"{printable(place)} is now copied to {made['url']}."
-    text += f" {_ABOUT_DELETES[_name_deletes(made)]}"
-    if made["deletes"] and not before.get(made["id"], made)["deletes"]:
-        text += (
+    response = client.ask("POST", f"/v1/buckets/{quoted(source.bucket)}/mirrors", body=body)
+    new_mirror = response.json()
+    message = f"{printable(place)} is now copied to {new_mirror['url']}."
+    message += f" {_ABOUT_DELETES[_name_deletes(new_mirror)]}"
+    if new_mirror["deletes"] and not old_mirrors.get(new_mirror["id"], new_mirror)["deletes"]:
+        message += (
             " Files deleted earlier remain on the target until you run `dynamo mirror verify "
             "--repair`."
         )
-    if made.get("limits"):
-        text += f" {printable(' '.join(made['limits']))}"
-    elif made["loses_versions"]:
-        text += " The target bucket is unversioned, so only current versions are copied."
-    if made["id"] not in before:
-        text += _describe_target_only(made, _sample_differences(client, made))
-    session.print_or_say(answer, f"{text} `dynamo mirror ls` shows the progress.")
+    if new_mirror.get("limits"):
+        message += f" {printable(' '.join(new_mirror['limits']))}"
+    elif new_mirror["loses_versions"]:
+        message += " The target bucket is unversioned, so only current versions are copied."
+    if new_mirror["id"] not in old_mirrors:
+        message += _describe_target_only(new_mirror, _sample_differences(client, new_mirror))
+    session.print_or_say(response, f"{message} `dynamo mirror ls` shows the progress.")
 
 
 def _name_deletes(mirror: Json) -> str:
@@ -152,7 +152,7 @@ def listed(session: Session, bucket: str) -> None:
     mirrors = _find_all(client, bucket)
     states = _read_states(client, mirrors)
     if session.as_json:
-        output = [{**each, "delivery": states.get(_name(each))} for each in mirrors]
+        output = [{**mirror, "delivery": states.get(_name(mirror))} for mirror in mirrors]
         click.echo(json.dumps({"mirrors": output}, ensure_ascii=False))
     elif not mirrors:
         click.echo(
@@ -161,11 +161,12 @@ def listed(session: Session, bucket: str) -> None:
     else:
         rows = [
             (
-                *(each["id"], f"{each['bucket']}/{each['prefix']}"),
-                (each["url"] or f"no remote {each['remote']}") + " (off)" * (not each["enabled"]),
-                *(_name_deletes(each), rate(each["bytes_per_second"])),
+                *(mirror["id"], f"{mirror['bucket']}/{mirror['prefix']}"),
+                (mirror["url"] or f"no remote {mirror['remote']}")
+                + " (off)" * (not mirror["enabled"]),
+                *(_name_deletes(mirror), rate(mirror["bytes_per_second"])),
             )
-            for each in mirrors
+            for mirror in mirrors
         ]
         print_table(("ID", "FILES", "COPIED TO", "DELETES", "LIMIT"), rows)
         click.echo()
@@ -184,8 +185,8 @@ def remove(session: Session, bucket: str, mirror_id: str) -> None:
     client = session.client()
     mirror = _choose_one(client, bucket, mirror_id)
     # A 409 means that an earlier attempt of this request already removed the mirror.
-    answer = client.ask("DELETE", path_of(mirror), accept=(409,))
-    session.print_or_say(answer, "The mirror was removed. Files on the target are kept.")
+    response = client.ask("DELETE", path_of(mirror), accept=(409,))
+    session.print_or_say(response, "The mirror was removed. Files on the target are kept.")
 
 
 @command.command("resume")
@@ -215,10 +216,10 @@ def resume(
     elif decision:
         decision = None
         click.echo("No files on the target need a decision.", err=True)
-    answer = client.ask("POST", f"{path_of(mirror)}/resume", body={"decision": decision})
-    doing = {"fetch": "fetching these files", "overwrite": "discarding the conflicting copies"}
-    text = f"The mirror is now {doing.get(decision or '', 'rescanning all files')}."
-    session.print_or_say(answer, f"{text} Run `dynamo mirror wait` to wait for completion.")
+    response = client.ask("POST", f"{path_of(mirror)}/resume", body={"decision": decision})
+    activities = {"fetch": "fetching these files", "overwrite": "discarding the conflicting copies"}
+    message = f"The mirror is now {activities.get(decision or '', 'rescanning all files')}."
+    session.print_or_say(response, f"{message} Run `dynamo mirror wait` to wait for completion.")
 
 
 @command.command("verify")
@@ -237,7 +238,7 @@ def verify(
     shows how many files it would overwrite or delete, and asks for confirmation.
     """
     client = session.client(PAGE_S)
-    sums = VerificationTotals()
+    totals = VerificationTotals()
     mirrors = _choose(client, bucket, mirror_id)
     depth = "content" if content else "headers"
     for mirror in mirrors:
@@ -246,18 +247,20 @@ def verify(
         if repair and (prompt := describe_repair(session, client, mirror)):
             confirm(prompt, yes)
         for page in compare(session, client, mirror, depth, repair=repair):
-            sums.add(page)
-            for each in page["differences"]:
-                output = {"mirror": mirror["id"], **each}
-                click.echo(json.dumps(output) if session.as_json else explain_difference(each))
-    text = sums.sum_up(has_read=content, has_repaired=repair)
-    if sums.left:
-        raise Failure(text)
+            totals.add(page)
+            for difference in page["differences"]:
+                output = {"mirror": mirror["id"], **difference}
+                click.echo(
+                    json.dumps(output) if session.as_json else explain_difference(difference)
+                )
+    message = totals.sum_up(has_read=content, has_repaired=repair)
+    if totals.left:
+        raise Failure(message)
     states = _read_states(client, mirrors)
     for mirror in mirrors:
         if states.get(_name(mirror), {}).get("omissions"):
             client.ask("POST", f"{path_of(mirror)}/resume", body={"verified": True})
-    click.echo(text, err=True)
+    click.echo(message, err=True)
 
 
 @command.command("wait")
@@ -270,40 +273,51 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
     """Wait until all mirrors, or those of BUCKET, have caught up."""
     timing = session.timing
     client = session.client()
-    began = busy_at = timing.now()
+    started_at = busy_at = timing.now()
     samples: list[tuple[Json, list[Json]]] = []
     with Bar(timing) as bar:
         while True:
-            mirrors = [each for each in _choose(client, bucket, "") if each["enabled"]]
+            mirrors = [mirror for mirror in _choose(client, bucket, "") if mirror["enabled"]]
             states = _read_states(client, mirrors)
-            reasons = [_waits_for(each, states.get(_name(each))) for each in mirrors]
-            why = next(filter(None, reasons), "")
+            reasons = [_waits_for(mirror, states.get(_name(mirror))) for mirror in mirrors]
+            reason = next(filter(None, reasons), "")
             now = timing.now()
-            busy_at = now if why else busy_at
+            busy_at = now if reason else busy_at
             if now - busy_at >= QUIET_S:
                 if samples:
                     break
-                samples = [(each, _sample_differences(client, each)) for each in mirrors]
-                due = [m for m, found in samples if any(f["due"] or f["held"] for f in found)]
-                if not due:
+                samples = [(mirror, _sample_differences(client, mirror)) for mirror in mirrors]
+                due_mirrors = [
+                    mirror
+                    for mirror, differences in samples
+                    if any(difference["due"] or difference["held"] for difference in differences)
+                ]
+                if not due_mirrors:
                     break
-                for mirror in due:
+                for mirror in due_mirrors:
                     client.ask("POST", f"{path_of(mirror)}/resume", body={})
                 busy_at = timing.now()
-            if why and now - began >= timeout:
-                raise Failure(f"Replication is still incomplete after {span(now - began)}. {why}")
-            bar.show(why)
+            if reason and now - started_at >= timeout:
+                raise Failure(
+                    f"Replication is still incomplete after {span(now - started_at)}. {reason}"
+                )
+            bar.show(reason)
             timing.sleep(POLL_S)
-    lacking = sorted({thing for state in states.values() for thing in state.get("omissions", ())})
-    text = (
-        f"All files are copied, but some copies lack {names(lacking)}."
-        if lacking
+    omissions = sorted(
+        {omission for state in states.values() for omission in state.get("omissions", ())}
+    )
+    message = (
+        f"All files are copied, but some copies lack {names(omissions)}."
+        if omissions
         else "All files are copied."
     )
-    text += "".join(
-        _describe_target_only(m, [f for f in found if f["risk"]]) for m, found in samples
+    message += "".join(
+        _describe_target_only(
+            mirror, [difference for difference in differences if difference["risk"]]
+        )
+        for mirror, differences in samples
     )
-    click.echo(printable(text) if mirrors else "All mirrors are disabled.", err=True)
+    click.echo(printable(message) if mirrors else "All mirrors are disabled.", err=True)
 
 
 def _sample_differences(client: NodeClient, mirror: Json) -> list[Json]:
@@ -316,9 +330,15 @@ def _sample_differences(client: NodeClient, mirror: Json) -> list[Json]:
     )
 
 
-def _describe_target_only(mirror: Json, found: list[Json]) -> str:
+def _describe_target_only(mirror: Json, differences: list[Json]) -> str:
     """Return a sentence, with a leading space, about files that exist only on the target."""
-    if not (keys := [each["key"] for each in found if each["difference"] in ("extra", "kept")]):
+    if not (
+        keys := [
+            difference["key"]
+            for difference in differences
+            if difference["difference"] in ("extra", "kept")
+        ]
+    ):
         return ""
     command = shlex.join(["dynamo", "mirror", "resume", mirror["bucket"], mirror["id"], "--fetch"])
     return printable(
@@ -329,20 +349,22 @@ def _describe_target_only(mirror: Json, found: list[Json]) -> str:
 
 def _waits_for(mirror: Json, state: Json | None) -> str:
     """Describe a mirror's pending work, or return "". Raise `Failure` if it needs an operator."""
-    name = f"The mirror of {mirror['bucket']} to {mirror['url']}"
+    subject = f"The mirror of {mirror['bucket']} to {mirror['url']}"
     if state is None or state["state"] in ("unknown", "unserved"):
-        return printable(f"{name} is not running.")
+        return printable(f"{subject} is not running.")
     if state.get("held") and not state["failing_since_ms"]:
-        raise Failure(printable(f"{name} needs a decision. {state['last_error']}"))
+        raise Failure(printable(f"{subject} needs a decision. {state['last_error']}"))
     if has_only_refused(state):
         count, examples = name_refused(state)
-        raise Failure(printable(f"{name} cannot copy {count}: {examples}. {state['last_error']}"))
+        raise Failure(
+            printable(f"{subject} cannot copy {count}: {examples}. {state['last_error']}")
+        )
     if state["state"] == "failing":
-        return printable(f"{name} is failing: {state['last_error']}")
+        return printable(f"{subject} is failing: {state['last_error']}")
     if state["state"] == "sending" and not (state["waiting"] or state["has_more"]):
-        return printable(f"{name} is comparing source and target.")
-    more = "at least " * state["has_more"] + format_count(state["waiting"], "file")
-    return "" if state["state"] == "current" else printable(f"{name} has {more} to copy.")
+        return printable(f"{subject} is comparing source and target.")
+    file_count = "at least " * state["has_more"] + format_count(state["waiting"], "file")
+    return "" if state["state"] == "current" else printable(f"{subject} has {file_count} to copy.")
 
 
 def _find_all(client: NodeClient, bucket: str) -> list[Json]:
@@ -350,21 +372,25 @@ def _find_all(client: NodeClient, bucket: str) -> list[Json]:
     if bucket:
         client.ask("GET", f"/v1/buckets/{quoted(bucket)}/deliveries")
     mirrors = client.ask("GET", "/v1/mirrors").json()["mirrors"]
-    return [each for each in mirrors if bucket in ("", each["bucket"])]
+    return [mirror for mirror in mirrors if bucket in ("", mirror["bucket"])]
 
 
 def _choose(client: NodeClient, bucket: str, mirror_id: str) -> list[Json]:
     """Return a bucket's mirrors, optionally filtered by id. Raise `Failure` if there are none."""
-    wanted = [m for m in _find_all(client, bucket) if mirror_id in ("", m["id"], m["remote"])]
-    if not wanted:
+    mirrors = [
+        mirror
+        for mirror in _find_all(client, bucket)
+        if mirror_id in ("", mirror["id"], mirror["remote"])
+    ]
+    if not mirrors:
         raise Failure("There is no such mirror. List them with `dynamo mirror ls`.", NOT_THERE)
-    return wanted
+    return mirrors
 
 
 def _choose_one(client: NodeClient, bucket: str, mirror_id: str) -> Json:
     mirrors = _choose(client, bucket, mirror_id)
     if len(mirrors) > 1:
-        ids = printable(names([each["id"] for each in mirrors]))
+        ids = printable(names([mirror["id"] for mirror in mirrors]))
         raise click.UsageError(f"The bucket has several mirrors. Give the id of one: {ids}.")
     return mirrors[0]
 
@@ -372,12 +398,12 @@ def _choose_one(client: NodeClient, bucket: str, mirror_id: str) -> Json:
 def _read_states(client: NodeClient, mirrors: list[Json]) -> dict[tuple[str, str], Json]:
     """Return the status of each enabled mirror, by (bucket, delivery id)."""
     return {
-        (bucket, each["id"]): each
+        (bucket, delivery["id"]): delivery
         for bucket in dict.fromkeys(mirror["bucket"] for mirror in mirrors)
-        for each in client.ask("GET", f"/v1/buckets/{quoted(bucket)}/deliveries").json()[
+        for delivery in client.ask("GET", f"/v1/buckets/{quoted(bucket)}/deliveries").json()[
             "deliveries"
         ]
-        if each["kind"] == "copy"
+        if delivery["kind"] == "copy"
     }
 
 

@@ -25,12 +25,12 @@ _VARIABLES = (KEY_VARIABLE, "DYNAMO_REMOTE_SESSION_TOKEN")
 
 def with_remote(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     """Add the --region, --ca and --limit options to a subcommand."""
-    limit = "Bandwidth limit per mirror and second, such as 10MB. 0 removes the limit."
-    ca = "CA certificate of the target, if the nodes do not already trust it."
+    limit_help = "Bandwidth limit per mirror and second, such as 10MB. 0 removes the limit."
+    ca_help = "CA certificate of the target, if the nodes do not already trust it."
     for option in (
         click.option("--region", help="Region of the target, if it cannot be detected."),
-        click.option("--ca", type=click.Path(exists=True, dir_okay=False), help=ca),
-        click.option("--limit", type=RATE, metavar="SIZE", help=limit),
+        click.option("--ca", type=click.Path(exists=True, dir_okay=False), help=ca_help),
+        click.option("--limit", type=RATE, metavar="SIZE", help=limit_help),
     ):
         subcommand = option(subcommand)
     return subcommand
@@ -53,19 +53,21 @@ def read_remote(url: str, region: str | None, ca: str | None, limit: int | None)
 
 def _read_key() -> StoreKey | None:
     """Read the target's access key from the environment, or prompt for it."""
-    text, token = (os.environ.get(name, "").strip("\ufeff \t\r\n") for name in _VARIABLES)
-    if not text and sys.stdin.isatty():
-        question = "Access key for the target (ID.SECRET; leave empty for no change)"
-        text = click.prompt(question, "", hide_input=True, show_default=False, err=True).strip()
-    if not (text or token):
+    key_text, token = (os.environ.get(name, "").strip("\ufeff \t\r\n") for name in _VARIABLES)
+    if not key_text and sys.stdin.isatty():
+        prompt = "Access key for the target (ID.SECRET; leave empty for no change)"
+        key_text = click.prompt(prompt, "", hide_input=True, show_default=False, err=True).strip()
+    if not (key_text or token):
         return None
     try:
-        key = read_store_key(text)
+        key = read_store_key(key_text)
     except ValueError as error:
         raise Failure(f"{KEY_VARIABLE} {error}.", WRONG_USE) from None
     if not "".join((*key, token)).isprintable():
-        why = "The access key contains an invalid character, such as a line break. Copy it again."
-        raise Failure(why, WRONG_USE)
+        reason = (
+            "The access key contains an invalid character, such as a line break. Copy it again."
+        )
+        raise Failure(reason, WRONG_USE)
     return key._replace(session_token=key.session_token or token)
 
 
@@ -92,9 +94,9 @@ def add(session: Session, name: str, url: str, **options: Any) -> None:
     write wherever that key can.
     """
     body = read_remote(url, **options)
-    answer = session.client().ask("PUT", f"/v1/remotes/{quoted(name)}", body=body)
+    response = session.client().ask("PUT", f"/v1/remotes/{quoted(name)}", body=body)
     session.print_or_say(
-        answer, f"To mirror a bucket to this remote, run:  dynamo mirror add BUCKET {name}"
+        response, f"To mirror a bucket to this remote, run:  dynamo mirror add BUCKET {name}"
     )
 
 
@@ -102,18 +104,18 @@ def add(session: Session, name: str, url: str, **options: Any) -> None:
 @with_cluster
 def listed(session: Session) -> None:
     """List all remotes."""
-    answer = session.client().ask("GET", "/v1/remotes")
-    remotes = answer.json()["remotes"]
+    response = session.client().ask("GET", "/v1/remotes")
+    remotes = response.json()["remotes"]
     if session.as_json or not remotes:
-        session.print_or_say(answer, "There are no remotes. Create one with `dynamo remote add`.")
+        session.print_or_say(response, "There are no remotes. Create one with `dynamo remote add`.")
         return
     rows = [
         (
-            *(each["name"], each["url"], each["key_id"] or MISSING),
-            rate(each["bytes_per_second"]),
-            each["only_for"].partition("/")[0] if each["only_for"] else "all buckets",
+            *(remote["name"], remote["url"], remote["key_id"] or MISSING),
+            rate(remote["bytes_per_second"]),
+            remote["only_for"].partition("/")[0] if remote["only_for"] else "all buckets",
         )
-        for each in remotes
+        for remote in remotes
     ]
     print_table(("NAME", "URL", "KEY", "LIMIT", "FOR"), rows)
 
@@ -125,9 +127,9 @@ def listed(session: Session) -> None:
 def remove(session: Session, name: str, yes: bool) -> None:
     """Remove a remote and its access key. Replicated files are kept."""
     client = session.client()
-    if all(each["name"] != name for each in client.ask("GET", "/v1/remotes").json()["remotes"]):
+    if all(remote["name"] != name for remote in client.ask("GET", "/v1/remotes").json()["remotes"]):
         raise Failure(f"There is no remote {printable(name)}.", NOT_THERE)
     mirrors = client.ask("GET", "/v1/mirrors").json()["mirrors"]
-    if buckets := sorted({each["bucket"] for each in mirrors if each["remote"] == name}):
+    if buckets := sorted({mirror["bucket"] for mirror in mirrors if mirror["remote"] == name}):
         confirm(f"The mirrors of {printable(names(buckets))} will stop. Remove the remote?", yes)
     client.ask("DELETE", f"/v1/remotes/{quoted(name)}")

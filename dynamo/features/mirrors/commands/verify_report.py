@@ -35,37 +35,41 @@ def compare(
 ) -> Iterator[Json]:
     """Yield the result pages of a verification while showing a progress bar."""
     path = f"{path_of(mirror)}/verify"
-    files = 0
+    file_count = 0
     body = {"after": "", "repair": repair} | ({} if depth == "headers" else {"depth": depth})
-    pages = paginate(lambda at: client.ask("POST", path, body=body | at), parameter="after")
+    pages = paginate(lambda cursor: client.ask("POST", path, body=body | cursor), parameter="after")
     with Bar(session.timing, hidden=session.as_json) as bar:
-        for answer in pages:
-            page = answer.json()
-            files += page["files"]
-            bar.show(f"{format_count(files, 'file')} compared")
+        for response in pages:
+            page = response.json()
+            file_count += page["files"]
+            bar.show(f"{format_count(file_count, 'file')} compared")
             yield page
 
 
-def explain_difference(found: Json) -> str:
-    text = f"{found['key']} {_DIFFERENCES.get(found['difference'], 'differs')}"
-    reason = found["reason"] or ("It may be the last copy." if found.get("risk") else "")
-    return printable(text + (": repaired" if found["mended"] else f": {reason}" if reason else ""))
+def explain_difference(difference: Json) -> str:
+    message = f"{difference['key']} {_DIFFERENCES.get(difference['difference'], 'differs')}"
+    reason = difference["reason"] or ("It may be the last copy." if difference.get("risk") else "")
+    return printable(
+        message + (": repaired" if difference["mended"] else f": {reason}" if reason else "")
+    )
 
 
 def describe_repair(session: Session, client: NodeClient, mirror: Json) -> str:
     """Return the confirmation prompt for a repair, or "" if it would only add files."""
     counts = Counter[str]()
-    files = 0
+    file_count = 0
     for page in compare(session, client, mirror, "headers"):
-        files += page["files"]
+        file_count += page["files"]
         counts.update(
-            each["difference"] for each in page["differences"] if each.get("risk") != "lost"
+            difference["difference"]
+            for difference in page["differences"]
+            if difference.get("risk") != "lost"
         )
-    harm = _describe_changes(
+    changes = _describe_changes(
         counts["different"] + counts["newer"] + counts["partial"], counts["extra"]
     )
-    where = f"{printable(mirror['url'])}, out of {format_count(files, 'file')}"
-    return harm and f"A repair {harm} in {where}. They may be the last copies. Continue?"
+    location = f"{printable(mirror['url'])}, out of {format_count(file_count, 'file')}"
+    return changes and f"A repair {changes} in {location}. They may be the last copies. Continue?"
 
 
 def describe_decision(session: Session, client: NodeClient, mirror: Json, decision: str) -> str:
@@ -73,36 +77,38 @@ def describe_decision(session: Session, client: NodeClient, mirror: Json, decisi
     field = "risk" if decision == "fetch" else "held"
     pages = compare(session, client, mirror, "listing")
     counts = Counter(
-        each["difference"] in ("extra", "kept")
+        difference["difference"] in ("extra", "kept")
         for page in pages
-        for each in page["differences"]
-        if each[field]
+        for difference in page["differences"]
+        if difference[field]
     )
-    both = counts[False]
-    target_only = counts[True]
+    conflict_count = counts[False]
+    target_only_count = counts[True]
     url = printable(mirror["url"] or "")
     if not counts:
         return ""
     if decision == "fetch":
-        text = f"This imports {format_count(both + target_only, 'file')} from {url}."
-        if both:
-            text += (
-                f" For {number(both)} of them, the source has different content. Older source "
-                "files are replaced. Newer ones are kept, and the import gets a `.from-mirror` "
-                "suffix."
-            )
-        return f"{text} Continue?"
-    harm = _describe_changes(both, target_only if mirror["deletes"] else 0)
-    if not harm:
-        return (
-            f"The mirror will no longer protect {format_count(target_only, 'file')} in {url}. "
-            "Continue?"
+        prompt = (
+            f"This imports {format_count(conflict_count + target_only_count, 'file')} from {url}."
         )
-    return f"This {harm} in {url}. They may be the last copies. Continue?"
+        if conflict_count:
+            prompt += (
+                f" For {number(conflict_count)} of them, the source has different content. Older "
+                "source files are replaced. Newer ones are kept, and the import gets a "
+                "`.from-mirror` suffix."
+            )
+        return f"{prompt} Continue?"
+    changes = _describe_changes(conflict_count, target_only_count if mirror["deletes"] else 0)
+    if not changes:
+        return (
+            f"The mirror will no longer protect {format_count(target_only_count, 'file')} in "
+            f"{url}. Continue?"
+        )
+    return f"This {changes} in {url}. They may be the last copies. Continue?"
 
 
-def _describe_changes(overwritten: int, deleted: int) -> str:
-    counts = (("overwrites", overwritten), ("deletes", deleted))
+def _describe_changes(overwrite_count: int, delete_count: int) -> str:
+    counts = (("overwrites", overwrite_count), ("deletes", delete_count))
     return " and ".join(f"{verb} {format_count(count, 'file')}" for verb, count in counts if count)
 
 
@@ -119,12 +125,12 @@ class VerificationTotals:
     unread: int = 0
 
     def add(self, page: Json) -> None:
-        left = [each for each in page["differences"] if not each["mended"]]
+        unresolved = [difference for difference in page["differences"] if not difference["mended"]]
         self.files += page["files"]
-        self.mended += len(page["differences"]) - len(left)
-        self.left += len(left)
-        self.at_risk += sum(bool(each.get("risk")) for each in left)
-        self.partial += sum(each["difference"] == "partial" for each in left)
+        self.mended += len(page["differences"]) - len(unresolved)
+        self.left += len(unresolved)
+        self.at_risk += sum(bool(difference.get("risk")) for difference in unresolved)
+        self.partial += sum(difference["difference"] == "partial" for difference in unresolved)
         self.kept += page.get("kept", 0)
         self.unread += page.get("unread", 0)
 
@@ -142,9 +148,9 @@ class VerificationTotals:
             versions = format_count(self.unread, "version")
             sentences.append(f"The content of {versions} encrypted with SSE-C was not compared.")
         if not self.left:
-            is_whole = not (self.kept or self.unread)
+            is_complete = not (self.kept or self.unread)
             return " ".join(
-                [*sentences, "All are equal." if is_whole else "Everything else is equal."]
+                [*sentences, "All are equal." if is_complete else "Everything else is equal."]
             )
         sentences.append(f"Not equal: {self.left}.")
         if self.at_risk:

@@ -70,8 +70,8 @@ class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
                 self.held.popitem()
                 self.held[key] = risk
 
-    def pass_page(self, last: str | None, risks: set[Risk]) -> None:
-        """Advance the audit cursor to `last`, or start the next round if it is None.
+    def pass_page(self, last_key: str | None, risks: set[Risk]) -> None:
+        """Advance the audit cursor to `last_key`, or start the next round if it is None.
 
         `risks` are the unresolved conflicts on the page just checked.
         """
@@ -80,7 +80,7 @@ class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
             is_clean = "lost" not in risks and not (risks and not spot.after_ms)
             if not is_clean or spot.checked < self.cursor:
                 spots.append(spot)
-            elif last is not None:
-                spots.append(replace(spot, checked=max(spot.checked, last)))
+            elif last_key is not None:
+                spots.append(replace(spot, checked=max(spot.checked, last_key)))
         self.spots = tuple(spots)
-        self.cursor = last or ""
+        self.cursor = last_key or ""

@@ -56,8 +56,8 @@ class Remote(msgspec.Struct, frozen=True, kw_only=True):
 
     def is_for(self, bucket: Bucket, target_bucket: str) -> bool:
         """Return True if a mirror between these two buckets may use the remote."""
-        wanted = f"{bucket.name}/{target_bucket}", bucket.bucket_id
-        return not self.only_for or (self.only_for, self.bucket_id) == wanted
+        scope = f"{bucket.name}/{target_bucket}", bucket.bucket_id
+        return not self.only_for or (self.only_for, self.bucket_id) == scope
 
 
 class MirrorRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -130,57 +130,63 @@ _mirrors = msgspec.json.Decoder(list[MirrorRule])
 
 
 def mirrors_of(properties: BucketProperties) -> list[MirrorRule]:
-    text = properties.document(REPLICATION)
-    return _mirrors.decode(text) if text else []
+    document = properties.document(REPLICATION)
+    return _mirrors.decode(document) if document else []
 
 
 def replace_mirrors(
-    properties: BucketProperties, wanted: Sequence[MirrorRule], now_ms: int
+    properties: BucketProperties, new_mirrors: Sequence[MirrorRule], now_ms: int
 ) -> dict[str, str]:
     """Return the configuration update that sets these mirrors. Existing ones keep their progress.
 
     Raise `BadRequest` for duplicates or too many mirrors.
     """
-    if len(wanted) > MIRRORS_MAX:
+    if len(new_mirrors) > MIRRORS_MAX:
         raise bad_mirror(f"A bucket can have at most {MIRRORS_MAX} mirrors. Remove one first.")
-    if min(len({m.id for m in wanted}), len({m.route for m in wanted})) < len(wanted):
+    if min(len({rule.id for rule in new_mirrors}), len({rule.route for rule in new_mirrors})) < len(
+        new_mirrors
+    ):
         raise bad_mirror("Two mirrors have the same id, or the same prefix and target.")
-    before = mirrors_of(properties)
-    known = {mirror.route: mirror for mirror in before}
+    old_mirrors = mirrors_of(properties)
+    old_by_route = {mirror.route: mirror for mirror in old_mirrors}
     mirrors = []
-    for mirror in wanted:
-        old = known.get(mirror.route)
-        new = replace(mirror, begun_ms=now_ms, deletes_since_ms=now_ms)
-        if old is not None and old.is_enabled:
-            new = replace(new, begun_ms=old.begun_ms, site=old.site)
-        if old is not None and _sparing(old, before) == _sparing(mirror, wanted):
-            new = replace(new, deletes_since_ms=old.deletes_since_ms)
-        if old is not None and mirror.resumed_ms <= old.resumed_ms:
-            kept = ("resumed_ms", "verified_ms", "decision", "decided_ms")
-            new = replace(new, **{name: getattr(old, name) for name in kept})
-        mirrors.append(new)
+    for mirror in new_mirrors:
+        old_rule = old_by_route.get(mirror.route)
+        new_rule = replace(mirror, begun_ms=now_ms, deletes_since_ms=now_ms)
+        if old_rule is not None and old_rule.is_enabled:
+            new_rule = replace(new_rule, begun_ms=old_rule.begun_ms, site=old_rule.site)
+        if old_rule is not None and _sparing(old_rule, old_mirrors) == _sparing(
+            mirror, new_mirrors
+        ):
+            new_rule = replace(new_rule, deletes_since_ms=old_rule.deletes_since_ms)
+        if old_rule is not None and mirror.resumed_ms <= old_rule.resumed_ms:
+            rescan_fields = ("resumed_ms", "verified_ms", "decision", "decided_ms")
+            new_rule = replace(
+                new_rule, **{name: getattr(old_rule, name) for name in rescan_fields}
+            )
+        mirrors.append(new_rule)
     return _documents(mirrors)
 
 
 def _sparing(mirror: MirrorRule, mirrors: Sequence[MirrorRule]) -> set[tuple[object, ...]]:
     """Summarize the overlapping rules that restrict this mirror's delete replication."""
     return {
-        (each.prefix, each.deletes, _rank(each) > _rank(mirror))
-        for each in mirrors
-        if each.route[:2] == mirror.route[:2] and each.deletes != "all"
-        if each.is_enabled or each.route == mirror.route
-        if each.prefix.startswith(mirror.prefix) or mirror.prefix.startswith(each.prefix)
+        (rule.prefix, rule.deletes, _rank(rule) > _rank(mirror))
+        for rule in mirrors
+        if rule.route[:2] == mirror.route[:2] and rule.deletes != "all"
+        if rule.is_enabled or rule.route == mirror.route
+        if rule.prefix.startswith(mirror.prefix) or mirror.prefix.startswith(rule.prefix)
     }
 
 
 def choose_rule(mirror: MirrorRule, mirrors: Sequence[MirrorRule], key: str) -> MirrorRule:
     """Return the highest-priority rule for a key, which sets its delete policy."""
-    rivals = (
-        each
-        for each in mirrors
-        if each.route[:2] == mirror.route[:2] and each.is_enabled and key.startswith(each.prefix)
+    matching_rules = (
+        rule
+        for rule in mirrors
+        if rule.route[:2] == mirror.route[:2] and rule.is_enabled and key.startswith(rule.prefix)
     )
-    return max((mirror, *rivals), key=_rank)
+    return max((mirror, *matching_rules), key=_rank)
 
 
 def _rank(mirror: MirrorRule) -> tuple[int, int]:
@@ -195,16 +201,16 @@ def record_target_id(
 
     `destination` is (remote, bucket). Mirrors that knew a different id restart with a full scan.
     """
-    before = mirrors_of(properties)
-    after = [
+    old_mirrors = mirrors_of(properties)
+    new_mirrors = [
         replace(
-            old, site=site, begun_ms=max(now_ms, old.begun_ms + 1) if old.site else old.begun_ms
+            rule, site=site, begun_ms=max(now_ms, rule.begun_ms + 1) if rule.site else rule.begun_ms
         )
-        if old.route[:2] == destination and old.site != site
-        else old
-        for old in before
+        if rule.route[:2] == destination and rule.site != site
+        else rule
+        for rule in old_mirrors
     ]
-    return {} if after == before else _documents(after)
+    return {} if new_mirrors == old_mirrors else _documents(new_mirrors)
 
 
 def _documents(mirrors: Sequence[MirrorRule]) -> dict[str, str]:

@@ -88,11 +88,11 @@ class BlindSpot(msgspec.Struct, frozen=True):
     """The key up to which the audit found no unknown copies from this interval."""
 
 
-def add_spot(spots: tuple[BlindSpot, ...], new: BlindSpot) -> tuple[BlindSpot, ...]:
+def add_spot(spots: tuple[BlindSpot, ...], new_spot: BlindSpot) -> tuple[BlindSpot, ...]:
     """Add an interval, replacing any with the same start."""
-    others = [spot for spot in spots if spot.after_ms != new.after_ms]
-    others.sort(key=lambda spot: spot.after_ms - spot.before_ms)
-    return (*others[: SPOTS_MAX - 1], new)
+    other_spots = [spot for spot in spots if spot.after_ms != new_spot.after_ms]
+    other_spots.sort(key=lambda spot: spot.after_ms - spot.before_ms)
+    return (*other_spots[: SPOTS_MAX - 1], new_spot)
 
 
 @attrs.frozen(kw_only=True)
@@ -136,7 +136,11 @@ class OverwriteGuard:
         """Return why the target may hold the last copy of this content, or ""."""
         if (copy.is_marker and not copy.is_ours) or (copy.etag and copy.etag == source.etag):
             return ""
-        spots = [s for s in self.spots if key > s.checked and 0 < copy.arrived_ms < s.before_ms]
+        spots = [
+            spot
+            for spot in self.spots
+            if key > spot.checked and 0 < copy.arrived_ms < spot.before_ms
+        ]
         if copy.is_ours:
             return self._weigh_ours(copy, source, spots)
         if any(not spot.after_ms for spot in spots):
@@ -175,13 +179,13 @@ class OverwriteGuard:
         risk."""
         risk = self.weigh(key, copy, source)
         is_released = self.time_of(copy) <= self.released_ms
-        is_asked = self.is_repair or (risk == "lost" and is_released)
+        is_requested = self.is_repair or (risk == "lost" and is_released)
         if is_released or (self.is_repair and risk == "foreign"):
             risk = ""
         if source.etag is None and risk != "lost":
             if self.deletes == "none" or (self.deletes == "markers" and not copy.is_marker):
                 return "kept", risk
-            if not (is_asked or self._is_delete_due(copy, source)):
+            if not (is_requested or self._is_delete_due(copy, source)):
                 return "extra", risk
         if risk:
             return "hold", risk

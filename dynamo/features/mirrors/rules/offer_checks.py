@@ -55,19 +55,19 @@ def check_offer(offer: Offer, now_ms: int) -> None:
     check_key(offer.key)
     if not is_id(offer.version_id) or not _ETAG.fullmatch(offer.etag):
         raise bad_offer("The id or the ETag of the version is not valid.")
-    latest = (now_ms + CLOCK_S * 1000) << LOGICAL_BITS
-    if max(offer.stamp, 0 if offer.version_id == NULL else stamp_of(offer.version_id)) > latest:
+    max_stamp = (now_ms + CLOCK_S * 1000) << LOGICAL_BITS
+    if max(offer.stamp, 0 if offer.version_id == NULL else stamp_of(offer.version_id)) > max_stamp:
         raise bad_offer(
             "The file's timestamp is in the future. Synchronize the clocks of both clusters."
         )
     if offer.stamp < (not offer.is_deleted):
         raise bad_offer("The version has no timestamp.")
-    headers = [f"{name}\n{text}" for name, text in offer.meta.items()]
+    headers = [f"{name}\n{value}" for name, value in offer.meta.items()]
     is_valid = all(map(_META.fullmatch, headers)) and "\n" not in "".join(offer.meta)
     if not is_valid or len(offer.content_type) + sum(map(len, headers)) > HEADERS_BYTES_MAX:
         raise bad_offer("The metadata of the file is not valid.")
     if join_documents(offer.notes) != offer.notes or not all(
-        _is_valid_attribute(note, latest) for note in offer.notes
+        _is_valid_attribute(note, max_stamp) for note in offer.notes
     ):
         raise bad_offer("The tags or the locks of the file are not valid.")
     if not _is_content(offer):
@@ -82,17 +82,20 @@ def list_actions(offer: Offer) -> list[str]:
     return [action, *(_ACTIONS[note.name] for note in offer.notes)]
 
 
-def _is_valid_attribute(note: Document, latest: int) -> bool:
+def _is_valid_attribute(note: Document, max_stamp: int) -> bool:
     if note.name == TAGS:
         encode_tags(parse_qsl(note.text, keep_blank_values=True))
-        return 0 <= note.stamp <= latest and len(note.text) <= HEADERS_BYTES_MAX
+        return 0 <= note.stamp <= max_stamp and len(note.text) <= HEADERS_BYTES_MAX
     if note.name not in _LOCKS or not _LOCKS[note.name].fullmatch(note.text):
         return False
     if note.name == LEGAL_HOLD:
-        return 0 <= note.stamp <= latest
+        return 0 <= note.stamp <= max_stamp
     # Retention timestamps are derived from the retain-until date, so they can be far in the future.
-    highest = least_stamp(RETENTION, f"COMPLIANCE {_YEAR_10000_MS}")
-    return 0 <= note.stamp <= highest and int(note.text.partition(" ")[2] or 0) < _YEAR_10000_MS
+    max_retention_stamp = least_stamp(RETENTION, f"COMPLIANCE {_YEAR_10000_MS}")
+    return (
+        0 <= note.stamp <= max_retention_stamp
+        and int(note.text.partition(" ")[2] or 0) < _YEAR_10000_MS
+    )
 
 
 def _is_content(offer: Offer) -> bool:
@@ -101,8 +104,8 @@ def _is_content(offer: Offer) -> bool:
     if len(offer.content_key) not in _KEY_BYTES or not 0 <= offer.pieces <= PIECES_MAX:
         return False
     if offer.body is not None:
-        is_whole = not offer.content_id and PARTS_META not in offer.meta
-        return is_whole and len(offer.body) == offer.size <= BODY_BYTES_MAX
+        is_single_part = not offer.content_id and PARTS_META not in offer.meta
+        return is_single_part and len(offer.body) == offer.size <= BODY_BYTES_MAX
     if not offer.content_id or PARTS_META not in offer.meta:
         return not offer.part_list
     try:

@@ -146,88 +146,92 @@ Step = Literal["nothing", "keep newer", "join notes", "replace"]
 
 def make_offer(key: str, version_id: str, version: Version) -> Offer:
     """Build the replication message for a version, without its content."""
-    bare = Offer(key=key, version_id=version_id, stamp=version.stamp, etag=version.etag)
+    offer = Offer(key=key, version_id=version_id, stamp=version.stamp, etag=version.etag)
     if version.deleted:
-        return msgspec.structs.replace(bare, is_deleted=True)
+        return msgspec.structs.replace(offer, is_deleted=True)
     return msgspec.structs.replace(
-        bare,
+        offer,
         size=version.size,
         content_type=version.content_type,
-        meta={name: text for name, text in version.meta.items() if name != AUTHOR_META},
+        meta={name: value for name, value in version.meta.items() if name != AUTHOR_META},
         notes=tuple(note for note in version.notes if note.name in COPIED_ATTRIBUTES),
     )
 
 
-def judge(held: Version | None, offer: Offer, sender: str) -> Step:
-    """Decide how to apply an offer from `sender`, given the locally stored version `held`.
+def judge(local: Version | None, offer: Offer, sender: str) -> Step:
+    """Decide how to apply an offer from `sender`, given the locally stored version `local`.
 
     Conditional writes are ranked by timestamp, not by `Version.follows`. That position is local to
     one cluster, and could precede a tombstone that only the other cluster still has.
     """
-    if held is None:
+    if local is None:
         return "replace"
-    mine = _rank(held)
-    its = (offer.stamp, offer.etag, offer.is_deleted)
-    if offer.is_forced and offer.over == held.stamp:
+    local_rank = _rank(local)
+    offered_rank = (offer.stamp, offer.etag, offer.is_deleted)
+    if offer.is_forced and offer.over == local.stamp:
         return "replace"
-    if mine == its:
-        return "nothing" if join_documents(held.notes, offer.notes) == held.notes else "join notes"
-    if mine < its:
+    if local_rank == offered_rank:
+        return (
+            "nothing" if join_documents(local.notes, offer.notes) == local.notes else "join notes"
+        )
+    if local_rank < offered_rank:
         return "replace"
-    is_same = text_of(held.notes, COPIED) == _copied_text(sender, mine, offer)
-    if is_same or (held.deleted and offer.is_deleted):
+    is_same = text_of(local.notes, COPIED) == _copied_text(sender, local_rank, offer)
+    if is_same or (local.deleted and offer.is_deleted):
         return "nothing"
-    return "replace" if offer.over == held.stamp else "keep newer"
+    return "replace" if offer.over == local.stamp else "keep newer"
 
 
-def needs_confirmation(held: Version, offer: Offer, sender: str, *, has_mirrors: bool) -> bool:
+def needs_confirmation(local: Version, offer: Offer, sender: str, *, has_mirrors: bool) -> bool:
     """Return True if the sender must confirm before its offer overwrites a live version."""
-    if not offer.is_careful or offer.over == held.stamp:
+    if not offer.is_careful or offer.over == local.stamp:
         return False
     if offer.unasked_after_ms is None:
         return True
-    return arrived_ms(held) < offer.unasked_after_ms if is_from(held, sender) else not has_mirrors
+    return arrived_ms(local) < offer.unasked_after_ms if is_from(local, sender) else not has_mirrors
 
 
-def describe_held(held: Version, offer: Offer, sender: str) -> Reply:
+def describe_held(local: Version, offer: Offer, sender: str) -> Reply:
     """Build a reply that describes the version already stored on the receiver."""
     names = {TAGS, *(note.name for note in offer.notes)}
     return Reply(
         "has",
-        held.stamp,
-        not held.deleted,
-        is_from(held, sender),
-        etag=held.etag,
-        is_marker=is_delete_marker(held),
-        arrived_ms=arrived_ms(held),
-        has_other_notes=not held.deleted
-        and any(text_of(held.notes, name) != text_of(offer.notes, name) for name in names),
+        local.stamp,
+        not local.deleted,
+        is_from(local, sender),
+        etag=local.etag,
+        is_marker=is_delete_marker(local),
+        arrived_ms=arrived_ms(local),
+        has_other_notes=not local.deleted
+        and any(text_of(local.notes, name) != text_of(offer.notes, name) for name in names),
     )
 
 
-def arrived_ms(held: Version) -> int:
+def arrived_ms(local: Version) -> int:
     """Return when a version was stored in this cluster, by replication or by a client."""
-    return wall_ms_of(next((note.stamp for note in held.notes if note.name == COPIED), held.stamp))
+    return wall_ms_of(
+        next((note.stamp for note in local.notes if note.name == COPIED), local.stamp)
+    )
 
 
-def stamp_for(held: Version | None, offer: Offer) -> int:
+def stamp_for(local: Version | None, offer: Offer) -> int:
     """Return the incoming version's timestamp, raised if needed to supersede the stored one."""
-    if held is None or _rank(held) < (offer.stamp, offer.etag, offer.is_deleted):
+    if local is None or _rank(local) < (offer.stamp, offer.etag, offer.is_deleted):
         return offer.stamp
-    return held.stamp + 1
+    return local.stamp + 1
 
 
-def attributes_for(offer: Offer, sender: str, stamp: int, now: int) -> Documents:
-    """Return the attributes to store with a replicated version. `now` is a hybrid timestamp."""
-    text = _copied_text(sender, (stamp, offer.etag, offer.is_deleted), offer)
-    removed = [Document(REMOVED, now, "")] if offer.is_deleted else []
-    return join_documents(offer.notes, [Document(COPIED, now, text)], removed)
+def attributes_for(offer: Offer, sender: str, stamp: int, now_stamp: int) -> Documents:
+    """Return the attributes to store with a replicated version."""
+    origin = _copied_text(sender, (stamp, offer.etag, offer.is_deleted), offer)
+    removal_notes = [Document(REMOVED, now_stamp, "")] if offer.is_deleted else []
+    return join_documents(offer.notes, [Document(COPIED, now_stamp, origin)], removal_notes)
 
 
-def is_from(held: Version, site: str) -> bool:
+def is_from(local: Version, site: str) -> bool:
     """Return True if this version or delete was replicated from `site`, ignoring later tag
     changes."""
-    return text_of(held.notes, COPIED).startswith(f"{site} {_digest(_rank(held))} ")
+    return text_of(local.notes, COPIED).startswith(f"{site} {_digest(_rank(local))} ")
 
 
 def is_echo(version: Version, offer: Offer, receiver: str) -> bool:
@@ -239,9 +243,9 @@ def _rank(version: Version) -> tuple[int, str, bool]:
     return version.stamp, version.etag, version.deleted
 
 
-def _copied_text(sender: str, stored: tuple[int, str, bool], offer: Offer) -> str:
-    offered = (offer.stamp, offer.etag, offer.is_deleted, offer.notes)
-    return f"{sender} {_digest(stored)} {_digest(offered)}"
+def _copied_text(sender: str, stored_rank: tuple[int, str, bool], offer: Offer) -> str:
+    offered_state = (offer.stamp, offer.etag, offer.is_deleted, offer.notes)
+    return f"{sender} {_digest(stored_rank)} {_digest(offered_state)}"
 
 
 def _digest(value: object) -> str:

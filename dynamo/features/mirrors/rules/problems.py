@@ -31,22 +31,22 @@ _WORDS = TargetMessages(
 
 def mirror_problems(deliveries: Statuses, now: float) -> Iterator[Problem]:
     """Yield the health problems of all mirrors. `now` is in Unix seconds."""
-    mirrors = [each for each in deliveries if each.kind == "copy"]
-    yield from (_holds(each) for each in mirrors if each.held)
+    mirrors = [delivery for delivery in deliveries if delivery.kind == "copy"]
+    yield from (_holds(mirror) for mirror in mirrors if mirror.held)
     yield from target_problems(mirrors, now, _WORDS)
-    lacking = (each for each in mirrors if is_recent(each.missed_ms, now))
-    yield from once_per_target(lacking, "lost_copies", _lost_copies, _WORDS)
+    lossy_mirrors = (mirror for mirror in mirrors if is_recent(mirror.missed_ms, now))
+    yield from once_per_target(lossy_mirrors, "lost_copies", _lost_copies, _WORDS)
 
 
 def _holds(delivery: DeliveryStatus) -> Problem:
     target = delivery.title or delivery.target
     command = _resume_command(delivery)
-    what = "has stopped" if delivery.is_stopped else "is skipping files"
+    state = "has stopped" if delivery.is_stopped else "is skipping files"
     return Problem(
         "mirror_stopped" if delivery.is_stopped else "mirror_holds",
         "bad" if delivery.is_stopped else "warn",
         f"{target} {delivery.bucket} {delivery.mirror}",
-        f"The mirror of {delivery.bucket} to {target} {what}, because the target is ahead of the "
+        f"The mirror of {delivery.bucket} to {target} {state}, because the target is ahead of the "
         "source.",
         describe_conflicts(delivery),
         (
@@ -59,28 +59,30 @@ def _holds(delivery: DeliveryStatus) -> Problem:
     )
 
 
-def _lost_copies(found: Statuses, words: TargetMessages) -> Words:
-    means = f"Files of {name_buckets(found)} were missing on the target, and are being sent again."
+def _lost_copies(deliveries: Statuses, messages: TargetMessages) -> Words:
+    details = (
+        f"Files of {name_buckets(deliveries)} were missing on the target, and are being sent again."
+    )
     remedy = (
         "Find out what deleted them, such as a lifecycle rule or a failed disk. Then check the "
         "target with `dynamo mirror verify`, and clear this warning with `dynamo mirror resume`."
     )
-    return "has lost copies", means, remedy
+    return "has lost copies", details, remedy
 
 
 def describe_conflicts(status: DeliveryStatus) -> str:
     """Explain to the operator which files a mirror skips as conflicts, and why."""
     files = "at least " * status.has_more_held + format_count(status.held, "file")
-    which = f"{files} of {status.bucket}: {format_examples(status.held_keys, status.held)}."
+    file_list = f"{files} of {status.bucket}: {format_examples(status.held_keys, status.held)}."
     if status.is_stopped:
         return (
-            f"The target is ahead in {which} The source has lost data that it had replicated, for "
-            "example in a rollback to a snapshot. The mirror still sends new files, but "
+            f"The target is ahead in {file_list} The source has lost data that it had replicated, "
+            "for example in a rollback to a snapshot. The mirror still sends new files, but "
             "overwrites and deletes nothing."
         )
     return (
-        f"The target has content unknown to the source in {which} The mirror skips these files, "
-        "because they may be the last copies. All other files are replicated."
+        f"The target has content unknown to the source in {file_list} The mirror skips these "
+        "files, because they may be the last copies. All other files are replicated."
     )
 
 

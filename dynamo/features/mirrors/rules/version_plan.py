@@ -36,12 +36,14 @@ def fit_markers(source: Sequence[str], target: Sequence[str], *, has_tried: bool
     True once the trailing markers have been sent.
     """
     target_runs = dict(_runs(target))
-    fitted = list[str]()
-    for at, (above, count) in enumerate(_runs(source)):
-        kept = target_runs.get(above) if above is not None or has_tried else None
-        fitted += [MARKER] * (count if kept is None else min(count, max(kept, at > 0)))
-        fitted += [] if above is None else [above]
-    return fitted
+    history = list[str]()
+    for index, (version_id, count) in enumerate(_runs(source)):
+        target_count = target_runs.get(version_id) if version_id is not None or has_tried else None
+        history += [MARKER] * (
+            count if target_count is None else min(count, max(target_count, index > 0))
+        )
+        history += [] if version_id is None else [version_id]
+    return history
 
 
 def _runs(labels: Sequence[str]) -> Iterator[tuple[str | None, int]]:
@@ -58,27 +60,37 @@ def _runs(labels: Sequence[str]) -> Iterator[tuple[str | None, int]]:
 def plan_versions(
     source: Sequence[str], target: Sequence[str], *, copies_deletes: bool, fills_past: bool = False
 ) -> VersionPlan:
-    """Plan the changes from the source (`source`) and target (`target`) labels, both oldest first.
+    """Plan the changes from the `source` and `target` labels, both oldest first.
 
     Versions older than the target's oldest are skipped unless `fills_past`, because its lifecycle
     rules may have expired them.
     """
-    wanted = [label for label in source if copies_deletes or label != MARKER]
+    desired_labels = [label for label in source if copies_deletes or label != MARKER]
     if not fills_past:
-        copied = set(target) - {MARKER}
-        oldest = next((at for at, label in enumerate(wanted) if label in copied), 0)
+        copied_labels = set(target) - {MARKER}
+        oldest_index = next(
+            (index for index, label in enumerate(desired_labels) if label in copied_labels), 0
+        )
         # Keep existing delete markers that precede the oldest copy.
-        below = target[: target.index(wanted[oldest])].count(MARKER) if oldest else 0
-        wanted = [MARKER] * min(below, wanted[:oldest].count(MARKER)) + wanted[oldest:]
-    if copies_deletes and not wanted and FOREIGN in target:
-        wanted = [MARKER]
+        marker_count = (
+            target[: target.index(desired_labels[oldest_index])].count(MARKER)
+            if oldest_index
+            else 0
+        )
+        desired_labels = [MARKER] * min(
+            marker_count, desired_labels[:oldest_index].count(MARKER)
+        ) + desired_labels[oldest_index:]
+    if copies_deletes and not desired_labels and FOREIGN in target:
+        desired_labels = [MARKER]
     # The current version must come after every version that the target keeps.
-    stays = [at for at, label in enumerate(target) if label == FOREIGN or not copies_deletes]
-    top = stays[-1] - (target[stays[-1]] != FOREIGN) if stays else -1
-    kept: list[int] = []
-    for at, label in enumerate(target):
-        is_next = len(kept) < len(wanted) and label == wanted[len(kept)]
-        if is_next and (at > top or len(kept) < len(wanted) - 1):
-            kept.append(at)
-    others = sorted(set(range(len(target))) - {*kept, *stays})
-    return VersionPlan(wanted[len(kept) :], others)
+    fixed_indexes = [
+        index for index, label in enumerate(target) if label == FOREIGN or not copies_deletes
+    ]
+    last_fixed = fixed_indexes[-1] - (target[fixed_indexes[-1]] != FOREIGN) if fixed_indexes else -1
+    matches: list[int] = []
+    for index, label in enumerate(target):
+        is_next = len(matches) < len(desired_labels) and label == desired_labels[len(matches)]
+        if is_next and (index > last_fixed or len(matches) < len(desired_labels) - 1):
+            matches.append(index)
+    surplus_indexes = sorted(set(range(len(target))) - {*matches, *fixed_indexes})
+    return VersionPlan(desired_labels[len(matches) :], surplus_indexes)

@@ -24,15 +24,17 @@ _ENABLE = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfigu
 
 async def greet(target: RemoteBucket, resource: str) -> TargetResponse | None:
     """Send the handshake, which plain S3 treats as a listing. Return None if there is no bucket."""
-    listing = {"list-type": "2", "max-keys": "1"} | (
+    listing_query = {"list-type": "2", "max-keys": "1"} | (
         {"prefix": target.prefix} if target.prefix else {}
     )
-    answer = await target.ask("GET", query={resource: "", **listing}, accept=(400, 404, 501))
-    if answer.status in (400, 501):
-        answer = await target.ask("GET", query=listing, accept=(404,))
-    if answer.status != 404:
-        return answer
-    error = StoreRefused(answer, StoreRequest("GET"))
+    response = await target.ask(
+        "GET", query={resource: "", **listing_query}, accept=(400, 404, 501)
+    )
+    if response.status in (400, 501):
+        response = await target.ask("GET", query=listing_query, accept=(404,))
+    if response.status != 404:
+        return response
+    error = StoreRefused(response, StoreRequest("GET"))
     if error.store_code != "NoSuchBucket":
         raise error
     return None
@@ -40,14 +42,16 @@ async def greet(target: RemoteBucket, resource: str) -> TargetResponse | None:
 
 async def offers_versions(target: RemoteBucket, source: Bucket) -> bool:
     """Return True if the target is versioned. Try to enable versioning if the source has it."""
-    lacking = (400, 403, 405, 409, 501)
-    answer = await target.ask("GET", query={"versioning": ""}, accept=lacking)
-    status = xml_in(answer).findtext("Status") if answer.status == 200 else "unknown"
+    unsupported_statuses = (400, 403, 405, 409, 501)
+    response = await target.ask("GET", query={"versioning": ""}, accept=unsupported_statuses)
+    status = xml_in(response).findtext("Status") if response.status == 200 else "unknown"
     if status or not versioning_of(source.properties):
         return status == "Enabled"
     body = make_payload(_ENABLE)
-    answer = await target.ask("PUT", query={"versioning": ""}, body=body, accept=lacking)
-    return answer.status < 300
+    response = await target.ask(
+        "PUT", query={"versioning": ""}, body=body, accept=unsupported_statuses
+    )
+    return response.status < 300
 
 
 async def list_limits(target: RemoteBucket, source: Bucket, *, has_versions: bool) -> list[str]:
@@ -90,16 +94,16 @@ async def _explain_versioning(target: RemoteBucket) -> str:
 async def make_bucket(target: RemoteBucket, source: Bucket) -> None:
     """Create the target bucket, with object lock if the source has it and the target allows it."""
     region = target.signer.region
-    where = f"<LocationConstraint>{region}</LocationConstraint>"
-    text = f"<CreateBucketConfiguration>{where}</CreateBucketConfiguration>"
-    locks = {LOCKS: b"true"} if can_lock(source.properties) else {}
-    ask = partial(target.ask, "PUT", accept=(409,))
+    location = f"<LocationConstraint>{region}</LocationConstraint>"
+    document = f"<CreateBucketConfiguration>{location}</CreateBucketConfiguration>"
+    lock_headers = {LOCKS: b"true"} if can_lock(source.properties) else {}
+    put_bucket = partial(target.ask, "PUT", accept=(409,))
     send = Workarounds(target).send
     try:
-        body = make_payload(b"" if region == DEFAULT_REGION else text.encode())
-        await send("make", partial(ask, body=body), locks)
+        body = make_payload(b"" if region == DEFAULT_REGION else document.encode())
+        await send("make", partial(put_bucket, body=body), lock_headers)
     except StoreRefused as error:
         # Ceph accepts any signing region, but only a zone group as LocationConstraint.
         if error.store_code != "InvalidLocationConstraint":
             raise
-        await send("make", ask, locks)
+        await send("make", put_bucket, lock_headers)

@@ -57,16 +57,16 @@ _UNKNOWN = StoreRequest()
 class StoreRefused(DeliveryFailed):
     """An error response from the target."""
 
-    def __init__(self, answer: TargetResponse, asked: StoreRequest = _UNKNOWN) -> None:
-        self.asked = asked
-        self.store_code, self.said = (_find(answer.body, name) for name in (b"Code", b"Message"))
+    def __init__(self, response: TargetResponse, request: StoreRequest = _UNKNOWN) -> None:
+        self.asked = request
+        self.store_code, self.said = (_find(response.body, name) for name in (b"Code", b"Message"))
         self.status = status = (
-            answer.status if answer.status >= 300 else _STATUS_OF_CODE.get(self.store_code, 400)
+            response.status if response.status >= 300 else _STATUS_OF_CODE.get(self.store_code, 400)
         )
-        self.date = answer.headers.get(b"date", b"").decode("latin-1")
-        self.region = _find_region(answer, self.said)
-        text = f"The target returned {answer.status} {self.store_code}".strip()
-        text += f": {self.said.rstrip('.')}." if self.said else "."
+        self.date = response.headers.get(b"date", b"").decode("latin-1")
+        self.region = _find_region(response, self.said)
+        message = f"The target returned {response.status} {self.store_code}".strip()
+        message += f": {self.said.rstrip('.')}." if self.said else "."
         is_busy = "cap exceeded" in self.said  # Backblaze B2's message for an exhausted quota.
         is_busy |= status in (401, 429, 502, 503, 504, 507) or 300 <= status < 400
         # Garage mentions a bad signature only in the message, not in the code.
@@ -74,31 +74,31 @@ class StoreRefused(DeliveryFailed):
             status == 403 and "signature" in f"{self.store_code} {self.said}".lower()
         )
         # The signature of one file may fail because of its name or its headers.
-        is_of_all = self.store_code in _TARGET_WIDE_CODES or (
-            self.is_about_signature and not asked.key
+        is_target_wide = self.store_code in _TARGET_WIDE_CODES or (
+            self.is_about_signature and not request.key
         )
-        super().__init__(f"{text} {self._advise()}".strip(), is_down=is_busy or is_of_all)
+        super().__init__(f"{message} {self._advise()}".strip(), is_down=is_busy or is_target_wide)
 
     def _advise(self) -> str:
         code = self.store_code
-        asked = self.asked
-        if code in _TOKEN_CODES or (code == "InvalidAccessKeyId" and asked.is_temporary):
-            if not asked.is_temporary:
+        request = self.asked
+        if code in _TOKEN_CODES or (code == "InvalidAccessKeyId" and request.is_temporary):
+            if not request.is_temporary:
                 return "The access key is temporary, so its session token is required."
             return f"The temporary key has expired, or its session token is wrong. {_NEW_KEY}"
         if code == "InvalidAccessKeyId" or "No such key" in self.said:
             return (
-                f"The key id sent was {asked.key_id!r}. Write a dot in an id as %2E, and include "
+                f"The key id sent was {request.key_id!r}. Write a dot in an id as %2E, and include "
                 "the session token of a temporary key."
             )
         if self.is_about_signature:
-            return "A proxy may have changed the request." if asked.key else "Check the secret."
+            return "A proxy may have changed the request." if request.key else "Check the secret."
         if 300 <= self.status < 400:
-            where = f"The bucket is in region {self.region!r}. " if self.region else ""
-            return f"{where}Redirects are not followed, so use the bucket's own endpoint."
-        if code == "NoSuchKey" and asked.method and not asked.key:
+            region_hint = f"The bucket is in region {self.region!r}. " if self.region else ""
+            return f"{region_hint}Redirects are not followed, so use the bucket's own endpoint."
+        if code == "NoSuchKey" and request.method and not request.key:
             return "If the hostname starts with the bucket name, use a path-style URL instead."
-        if not code and asked.method not in ("", "HEAD"):
+        if not code and request.method not in ("", "HEAD"):
             return (
                 "This is not an S3 error response. It may come from a proxy, another kind of "
                 "server, or a port that requires https."
@@ -106,8 +106,8 @@ class StoreRefused(DeliveryFailed):
         if code == "MetadataTooLarge":
             return "Reduce the metadata of the source file."
         # A more specific message indicates another cause, such as a lock, KMS or a quota.
-        if self.status == 403 and asked.key_id and _ONLY_DENIED.fullmatch(self.said):
-            return _describe_missing_permission(asked) if code in ("AccessDenied", "") else ""
+        if self.status == 403 and request.key_id and _ONLY_DENIED.fullmatch(self.said):
+            return _describe_missing_permission(request) if code in ("AccessDenied", "") else ""
         return ""
 
 
@@ -116,11 +116,11 @@ def is_error(body: bytes) -> bool:
     return bool(re.match(rb"\s*(<\?xml[^>]*>\s*)?<Error[\s>]", body))
 
 
-def _describe_missing_permission(asked: StoreRequest) -> str:
-    method = asked.method
-    query = asked.query
+def _describe_missing_permission(request: StoreRequest) -> str:
+    method = request.method
+    query = request.query
     verb = {"GET": "Get", "HEAD": "Get", "DELETE": "Delete"}.get(method, "Put")
-    if asked.key:
+    if request.key:
         action = verb + "Object" + "Version" * ("versionId" in query)
         return (
             f"The key needs the permission s3:{action}{'Tagging' * ('tagging' in query)} on the "
@@ -131,24 +131,26 @@ def _describe_missing_permission(asked: StoreRequest) -> str:
     if method == "PUT":
         return "The target bucket does not exist. Create it, or grant the key s3:CreateBucket."
     prefix = query.get("prefix", "")
-    text = f"The key needs the permission s3:ListBucket{'Versions' * ('versions' in query)} for "
+    message = f"The key needs the permission s3:ListBucket{'Versions' * ('versions' in query)} for "
     if prefix:
-        return f"{text}the prefix {prefix!r}."
-    return f"{text}the whole bucket. If it is limited to one prefix, mirror BUCKET/PREFIX."
+        return f"{message}the prefix {prefix!r}."
+    return f"{message}the whole bucket. If it is limited to one prefix, mirror BUCKET/PREFIX."
 
 
-def _find_region(answer: TargetResponse, message: str) -> str:
-    expected = re.search("expecting '([^']*)'", message)
+def _find_region(response: TargetResponse, message: str) -> str:
+    match = re.search("expecting '([^']*)'", message)
     candidates = (
-        answer.headers.get(b"x-amz-bucket-region", b"").decode("latin-1"),
-        _find(answer.body, b"Region"),
-        expected[1] if expected else "",
+        response.headers.get(b"x-amz-bucket-region", b"").decode("latin-1"),
+        _find(response.body, b"Region"),
+        match[1] if match else "",
     )
-    return next((text for text in candidates if re.fullmatch(r"[\w-]{1,64}", text, re.ASCII)), "")
+    return next(
+        (region for region in candidates if re.fullmatch(r"[\w-]{1,64}", region, re.ASCII)), ""
+    )
 
 
 def _find(body: bytes, name: bytes) -> str:
     """Return the printable text of an element in an S3 error document."""
-    found = re.search(rb"<%b>([^<]{0,%d})" % (name, _SHOWN_CHARS_MAX), body)
-    text = unescape(found[1].decode("utf-8", "replace")) if found else ""
-    return "".join(sign if sign.isprintable() else " " for sign in text)
+    match = re.search(rb"<%b>([^<]{0,%d})" % (name, _SHOWN_CHARS_MAX), body)
+    text = unescape(match[1].decode("utf-8", "replace")) if match else ""
+    return "".join(char if char.isprintable() else " " for char in text)

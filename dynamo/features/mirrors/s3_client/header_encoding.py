@@ -29,11 +29,11 @@ def encode_ascii(name: bytes, value: bytes) -> bytes:
     if name.startswith(META):
         text = value.decode()
         size = len(text) if len(value) <= 4 * _WORD_CHARS else _WORD_CHARS
-        pieces = (text[at : at + size].encode() for at in range(0, len(text), size))
+        pieces = (text[start : start + size].encode() for start in range(0, len(text), size))
         return b" ".join(b"=?UTF-8?B?%b?=" % base64.b64encode(piece) for piece in pieces)
     if name == b"content-disposition" and b"filename*" not in value.lower():
         value = _FILE_NAME.sub(_encode_file_name, value)
-    return re.sub(rb"[^ -~]", lambda sign: b"%%%02X" % ord(sign[0]), b" ".join(value.split()))
+    return re.sub(rb"[^ -~]", lambda match: b"%%%02X" % ord(match[0]), b" ".join(value.split()))
 
 
 def is_same_text(name: bytes, source: bytes, target: bytes) -> bool:
@@ -53,8 +53,8 @@ def read_text(name: bytes, value: bytes) -> str:
     return re.sub("[\r\n\0]", " ", text)
 
 
-def _encode_file_name(found: re.Match[bytes]) -> bytes:
-    name = found[2].strip() if found[1] is None else re.sub(rb"\\(.)", rb"\1", found[1])
+def _encode_file_name(match: re.Match[bytes]) -> bytes:
+    name = match[2].strip() if match[1] is None else re.sub(rb"\\(.)", rb"\1", match[1])
     return b"filename*=UTF-8''" + quote_from_bytes(name, "").encode()
 
 

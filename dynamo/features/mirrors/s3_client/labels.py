@@ -48,8 +48,8 @@ def sender_in(head: TargetResponse) -> str:
 
 
 def _read_label(head: TargetResponse) -> str:
-    moved = _DIRECTIVE.search(head.headers.get(_CACHING, b""))
-    return head.headers.get(LABEL, moved[1] if moved else b"").decode("latin-1")
+    directive = _DIRECTIVE.search(head.headers.get(_CACHING, b""))
+    return head.headers.get(LABEL, directive[1] if directive else b"").decode("latin-1")
 
 
 def decoded_headers(head: TargetResponse) -> dict[str, str]:
@@ -63,28 +63,30 @@ def decoded_headers(head: TargetResponse) -> dict[str, str]:
 
 def move_label(headers: Headers) -> Headers:
     """Move the `LABEL` header into Cache-Control, which the metadata size limit does not cover."""
-    moved = dict(headers)
-    directives = (moved.get(_CACHING), b"dynamo-original=" + moved.pop(LABEL))
-    return moved | {_CACHING: b", ".join(filter(None, directives))}
+    new_headers = dict(headers)
+    directives = (new_headers.get(_CACHING), b"dynamo-original=" + new_headers.pop(LABEL))
+    return new_headers | {_CACHING: b", ".join(filter(None, directives))}
 
 
 def headers_of(version: Version) -> dict[bytes, bytes]:
     """Return a version's Content-Type and metadata as request headers."""
-    texts = {b"content-type": version.content_type or "binary/octet-stream"}
-    for name, text in shown_meta(version.meta).items():
+    headers = {b"content-type": version.content_type or "binary/octet-stream"}
+    for name, value in shown_meta(version.meta).items():
         prefix = b"" if name.startswith(HTTP_HEADER_PREFIX) else META
-        texts[prefix + name.removeprefix(HTTP_HEADER_PREFIX).encode()] = text
-    texts.pop(LABEL, None)
-    cleaned = {name: re.sub("[\r\n\0]", " ", text).strip(" \t") for name, text in texts.items()}
-    return _without_directive({name: text.encode() for name, text in cleaned.items()})
+        headers[prefix + name.removeprefix(HTTP_HEADER_PREFIX).encode()] = value
+    headers.pop(LABEL, None)
+    clean_headers = {
+        name: re.sub("[\r\n\0]", " ", value).strip(" \t") for name, value in headers.items()
+    }
+    return _without_directive({name: value.encode() for name, value in clean_headers.items()})
 
 
 def _without_directive(headers: Headers) -> dict[bytes, bytes]:
-    others = dict(headers)
-    caching, count = _DIRECTIVE.subn(b"", others.get(_CACHING, b""))
+    new_headers = dict(headers)
+    cache_control, count = _DIRECTIVE.subn(b"", new_headers.get(_CACHING, b""))
     if count:
-        del others[_CACHING]
-    return others | {_CACHING: caching} if caching else others
+        del new_headers[_CACHING]
+    return new_headers | {_CACHING: cache_control} if cache_control else new_headers
 
 
 def is_copy_of(original: Original, head: TargetResponse) -> bool:
@@ -100,20 +102,25 @@ def differing_headers(original: Original, head: TargetResponse) -> list[str]:
     """Return the names of the headers that are changed, missing or extra on the target."""
     source = headers_of(original.version)
     target = _without_directive(head.headers)
-    extra = {name for name in target if name.startswith(META) or name in STORED} - {LABEL, *source}
+    extra_names = {name for name in target if name.startswith(META) or name in STORED} - {
+        LABEL,
+        *source,
+    }
     # On a copy of another version, an apparent provider default may have been set explicitly.
     if label_in(head) in ("", label_of(original)):
-        extra = {name for name in extra if not _is_default(original.key, name, target[name])}
-    changed = {
+        extra_names = {
+            name for name in extra_names if not _is_default(original.key, name, target[name])
+        }
+    changed_names = {
         name
         for name in source
         if not (name in target and is_same_text(name, source[name], target[name]))
     }
-    return sorted(name.decode(errors="replace") for name in extra | changed)
+    return sorted(name.decode(errors="replace") for name in extra_names | changed_names)
 
 
 def _is_default(key: str, name: bytes, value: bytes) -> bool:
     """Return True for a header that SeaweedFS or B2 adds to an object stored without it."""
-    if name == b"content-disposition" and (found := _INLINE.fullmatch(read_text(name, value))):
-        return key.rstrip("/").rpartition("/")[2] in (found[1], unquote_plus(found[1]))
+    if name == b"content-disposition" and (match := _INLINE.fullmatch(read_text(name, value))):
+        return key.rstrip("/").rpartition("/")[2] in (match[1], unquote_plus(match[1]))
     return (name, value) == (_CACHING, _NEVER_CACHE)

@@ -31,15 +31,17 @@ class StorePage(NamedTuple):
 
 def make_query(prefix: str, *, with_versions: bool) -> dict[str, str]:
     """Return the query parameters common to all pages of a listing."""
-    kind = {"versions": ""} if with_versions else {"list-type": "2"}
-    return {"prefix": prefix, "max-keys": str(PAGE), "encoding-type": "url", **kind}
+    type_query = {"versions": ""} if with_versions else {"list-type": "2"}
+    return {"prefix": prefix, "max-keys": str(PAGE), "encoding-type": "url", **type_query}
 
 
 def start_query(key: str, version_id: str, *, with_versions: bool) -> dict[str, str]:
     """Return the query parameters that start a listing after a key or version."""
-    marks = {"key-marker": key, "version-id-marker": version_id}
+    markers = {"key-marker": key, "version-id-marker": version_id}
     return {
-        n: text for n, text in (marks if with_versions else {"start-after": key}).items() if text
+        name: value
+        for name, value in (markers if with_versions else {"start-after": key}).items()
+        if value
     }
 
 
@@ -47,16 +49,16 @@ def read_page(root: Element, *, with_versions: bool) -> StorePage:
     decode = unquote_plus if root.findtext("EncodingType") == "url" else str
     entries = [
         Listed(
-            decode(each.findtext("Key", "")),
-            each.findtext("VersionId", ""),
-            each.tag == "DeleteMarker",
-            each.findtext("IsLatest") == "true",
-            each.findtext("LastModified", ""),
-            each.findtext("ETag", "").strip('"'),
-            int(size) if (size := each.findtext("Size", "")[:20]).isdecimal() else 0,
+            decode(element.findtext("Key", "")),
+            element.findtext("VersionId", ""),
+            element.tag == "DeleteMarker",
+            element.findtext("IsLatest") == "true",
+            element.findtext("LastModified", ""),
+            element.findtext("ETag", "").strip('"'),
+            int(size) if (size := element.findtext("Size", "")[:20]).isdecimal() else 0,
         )
-        for each in root
-        if each.tag in ("Contents", "Version", "DeleteMarker")
+        for element in root
+        if element.tag in ("Contents", "Version", "DeleteMarker")
     ]
     if root.findtext("IsTruncated") != "true":
         return StorePage(entries, None)

@@ -80,20 +80,21 @@ class StoreProbes:
                 "On the target, this name collides with a file whose name differs only in "
                 "Unicode normalization. Rename one of them."
             )
-        patterns = {each for each in _UNUSUAL_PATTERNS if each.search(key)}
+        patterns = {pattern for pattern in _UNUSUAL_PATTERNS if pattern.search(key)}
         if patterns <= self._kept:
             return ""
         try:
             async with self._probe(key, {}) as probe:
-                name = probe.name
+                stored_key = probe.name
         except StoreRefused as error:
             if error.status not in (400, 414) or error.is_down:
                 raise
             return f"The target rejects this name. {error}"
         # XML cannot carry all characters.
-        if _NOT_PLAIN.sub("", name) != _NOT_PLAIN.sub("", key):
+        if _NOT_PLAIN.sub("", stored_key) != _NOT_PLAIN.sub("", key):
             return (
-                f"The target would store the file as {name!r}, which could overwrite another file."
+                f"The target would store the file as {stored_key!r}, which could overwrite another "
+                "file."
             )
         self._kept |= patterns
         return ""
@@ -120,36 +121,34 @@ class StoreProbes:
             return self._encryption
         if self.always_encrypts:
             return {}
-        why = "The target would not encrypt the copy."
+        reason = "The target would not encrypt the copy."
         # Try the bucket default first, since a policy may require its KMS key.
-        for requested in ({}, {ENCRYPTION: b"AES256"}):
+        for request_headers in ({}, {ENCRYPTION: b"AES256"}):
             try:
-                self._encryption = await self._probe_encryption(key, requested)
+                self._encryption = await self._probe_encryption(key, request_headers)
             except StoreRefused as error:
                 if error.status not in (400, 403, 500, 501) or error.is_down:
                     raise
-                why = str(error)
+                reason = str(error)
             if self._encryption is not None:
                 return self._encryption
-        raise DeliveryFailed(f"{why} {_NEEDS_ENCRYPTION}")
+        raise DeliveryFailed(f"{reason} {_NEEDS_ENCRYPTION}")
 
-    async def _probe_encryption(self, key: str, requested: Headers) -> Headers | None:
+    async def _probe_encryption(self, key: str, request_headers: Headers) -> Headers | None:
         """Return the encryption headers of a test upload, or None if it is unencrypted."""
-        async with self._probe(key, requested) as probe:
-            returned = probe.headers
-            if ENCRYPTION not in returned:  # MinIO reports encryption only for UploadPart.
-                returned = (
-                    await self.target.put_part(key, probe.id, 1, make_payload(b"?"))
-                ).headers
-        named = {name: returned[name] for name in (ENCRYPTION, _KMS_KEY) if name in returned}
-        return named if ENCRYPTION in named else None
+        async with self._probe(key, request_headers) as probe:
+            headers = probe.headers
+            if ENCRYPTION not in headers:  # MinIO reports encryption only for UploadPart.
+                headers = (await self.target.put_part(key, probe.id, 1, make_payload(b"?"))).headers
+        encryption = {name: headers[name] for name in (ENCRYPTION, _KMS_KEY) if name in headers}
+        return encryption if ENCRYPTION in encryption else None
 
     async def knows_tags(self, key: str) -> bool:
         """Return False if the target does not support tags. Garage drops them silently."""
         if self._knows_tags is None:
-            answer = await self.target.ask("GET", key, {"tagging": ""}, accept=range(400, 502))
-            if answer.status not in (429, 500):
-                self._knows_tags = answer.status not in (405, 501)
+            response = await self.target.ask("GET", key, {"tagging": ""}, accept=range(400, 502))
+            if response.status not in (429, 500):
+                self._knows_tags = response.status not in (405, 501)
         return self._knows_tags is not False
 
     async def can_tag(self, key: str, tags: Mapping[str, str]) -> bool:
@@ -163,11 +162,13 @@ class StoreProbes:
         self, key: str, headers: Headers, workarounds: Workarounds | None = None
     ) -> AsyncIterator[_Probe]:
         """Start a multipart upload, and abort it on exit."""
-        ask = partial(self.target.ask, "POST", key, {"uploads": ""})
+        create_upload = partial(self.target.ask, "POST", key, {"uploads": ""})
         headers = {b"content-type": b"binary/octet-stream", **headers}
-        answer = await (workarounds or Workarounds(self.target)).send("begin", ask, headers)
-        root = xml_in(answer)
-        probe = _Probe(root.findtext("UploadId", ""), root.findtext("Key", key), answer.headers)
+        response = await (workarounds or Workarounds(self.target)).send(
+            "begin", create_upload, headers
+        )
+        root = xml_in(response)
+        probe = _Probe(root.findtext("UploadId", ""), root.findtext("Key", key), response.headers)
         try:
             yield probe
         finally:

@@ -73,15 +73,15 @@ async def read_payload(pieces: Pieces, size: int, memory: MemoryBudget) -> Async
     with reservation or nullcontext():
         md5 = hashlib.md5(usedforsecurity=False)
         sha256 = hashlib.sha256()
-        buffered = []
+        buffer = []
         async with aclosing(pieces()) as stream:
             async for piece in stream:
                 md5.update(piece)
                 sha256.update(piece)
                 if reservation:
-                    buffered.append(piece)
-        data = b"".join(buffered) if reservation or not size else pieces
-        buffered.clear()
+                    buffer.append(piece)
+        data = b"".join(buffer) if reservation or not size else pieces
+        buffer.clear()
         yield Payload(size, md5.digest(), sha256.digest(), data)
 
 
@@ -131,20 +131,22 @@ class RemoteBucket:
         errors.
         """
         store_key = self.remotes.secret_of(self.remote)
-        asked = StoreRequest(method, key, query, store_key.id, bool(store_key.session_token))
+        request = StoreRequest(method, key, query, store_key.id, bool(store_key.session_token))
         # A second PUT or DELETE of a file could add a second version.
-        pauses = [*PAUSES_S] if method in ("GET", "HEAD") or "uploadId" in query else []
+        delays_s = [*PAUSES_S] if method in ("GET", "HEAD") or "uploadId" in query else []
         is_corrected = False
         while True:
-            answer = await self._exchange(asked, headers, body, store_key)
-            if answer.status < 300 and not (method != "GET" and is_error(answer.body)):
+            response = await self._exchange(request, headers, body, store_key)
+            if response.status < 300 and not (method != "GET" and is_error(response.body)):
                 break
-            error = StoreRefused(answer, asked)
+            error = StoreRefused(response, request)
             if not is_corrected and self.signer.learn_from(error):
                 is_corrected = True
-            elif error.status == 500 and pauses:
-                await deferLater(self.clock, pauses.pop(0))  # type: ignore[arg-type]
-            elif answer.status in accept and not (error.is_down and answer.status in (400, 403)):
+            elif error.status == 500 and delays_s:
+                await deferLater(self.clock, delays_s.pop(0))  # type: ignore[arg-type]
+            elif response.status in accept and not (
+                error.is_down and response.status in (400, 403)
+            ):
                 break
             else:
                 raise error
@@ -152,43 +154,45 @@ class RemoteBucket:
             key
             and method in ("GET", "HEAD")
             and query.keys() <= {"versionId"}
-            and _is_decompressed(answer)
+            and _is_decompressed(response)
         ):
-            packed = await self._exchange(asked, headers, body, store_key, takes_packed=True)
-            answer = answer if packed.status >= 300 or _is_decompressed(packed) else packed
-        if answer.is_cut:
+            compressed = await self._exchange(request, headers, body, store_key, takes_packed=True)
+            response = (
+                response if compressed.status >= 300 or _is_decompressed(compressed) else compressed
+            )
+        if response.is_cut:
             raise DeliveryFailed("The target's response is too large or truncated.")
-        return answer
+        return response
 
     async def _exchange(
         self,
-        asked: StoreRequest,
+        request: StoreRequest,
         headers: Headers,
         body: Payload,
         store_key: StoreKey,
         *,
         takes_packed: bool = False,
     ) -> TargetResponse:
-        method = asked.method.encode()
-        path = quote(f"/{self.name}/{asked.key}" if asked.key else f"/{self.name}").encode()
-        query = urlencode(asked.query, quote_via=quote).encode()
+        method = request.method.encode()
+        path = quote(f"/{self.name}/{request.key}" if request.key else f"/{self.name}").encode()
+        query = urlencode(request.query, quote_via=quote).encode()
         fields = {**headers, b"x-amz-content-sha256": body.sha256.hex().encode()}
         # Buckets with default retention require Content-MD5 even for empty objects.
-        if body.size or (method == b"PUT" and asked.key):
+        if body.size or (method == b"PUT" and request.key):
             fields[b"content-md5"] = base64.b64encode(body.md5)
         if store_key.id:
             fields = self.signer.sign(RequestLine(method, path, query, fields), store_key)
         if takes_packed:  # Unsigned, because Cloudflare rewrites this header.
             fields[b"accept-encoding"] = b"gzip, br, zstd"
         pieces = self._throttled(body)
-        is_quick = not (self.remote.bytes_per_s and body.size)
-        is_completion = method == b"POST" and "uploadId" in asked.query
+        is_unthrottled = not (self.remote.bytes_per_s and body.size)
+        is_completion = method == b"POST" and "uploadId" in request.query
         try:
             return await self.client.request(
                 method,
                 path + b"?" + query if query else path,
                 fields,
-                body.data if is_quick and isinstance(body.data, bytes) else pieces,
+                body.data if is_unthrottled and isinstance(body.data, bytes) else pieces,
                 length=body.size,
                 answer_bytes_max=ANSWER_BYTES_MAX,
                 answer_s=COMPLETION_S if is_completion else None,
@@ -203,34 +207,34 @@ class RemoteBucket:
         pieces = _once(body.data) if isinstance(body.data, bytes) else body.data()
         async with aclosing(pieces):
             async for piece in pieces:
-                step = rate // _SLICES_PER_S or body.size or 1
-                for at in range(0, len(piece), step):
-                    some = piece[at : at + step]
+                slice_bytes = rate // _SLICES_PER_S or body.size or 1
+                for offset in range(0, len(piece), slice_bytes):
+                    fragment = piece[offset : offset + slice_bytes]
                     now = self.clock.seconds()
                     if rate:
                         # Give credit for the time spent reading the file.
-                        earliest = max(self._free_at, now - 1 / _SLICES_PER_S)
-                        self._free_at = earliest + len(some) / rate
+                        send_at = max(self._free_at, now - 1 / _SLICES_PER_S)
+                        self._free_at = send_at + len(fragment) / rate
                     if self._free_at > now:
                         await deferLater(self.clock, self._free_at - now)  # type: ignore[arg-type]
-                    yield some
+                    yield fragment
 
     async def head(self, key: str, version_id: str = "") -> TargetResponse:
         query = {"versionId": version_id} if version_id else {}
-        answer = await self.ask("HEAD", key, query, accept=(400, 403, 404))
-        if answer.status not in (400, 403):
-            return answer
+        response = await self.ask("HEAD", key, query, accept=(400, 403, 404))
+        if response.status not in (400, 403):
+            return response
         # HEAD errors have no body, so use a listing to reveal credential problems.
         is_listed = await self.is_listed(key)
         # Some providers return 403 instead of 404 to keys restricted to a prefix.
-        if answer.status == 403 and not (is_listed or version_id):
-            return answer._replace(status=404)
-        raise StoreRefused(answer, StoreRequest("HEAD", key, query, self.remote.key_id))
+        if response.status == 403 and not (is_listed or version_id):
+            return response._replace(status=404)
+        raise StoreRefused(response, StoreRequest("HEAD", key, query, self.remote.key_id))
 
     async def is_listed(self, key: str) -> bool:
         """Return True if exactly this key appears in the target's listing."""
-        listed, _ = await self.list_page(key, ("", ""), with_versions=False)
-        return any(each.key == key for each in listed)
+        entries, _ = await self.list_page(key, ("", ""), with_versions=False)
+        return any(entry.key == key for entry in entries)
 
     async def put_part(
         self, key: str, upload_id: str, number: int, body: Payload
@@ -253,39 +257,39 @@ class RemoteBucket:
             root = xml_in(await self.ask("GET", query=query | start))
             if not root.tag.startswith("List"):
                 raise _not_a_store()
-            entries, following = read_page(root, with_versions=with_versions)
+            entries, next_start = read_page(root, with_versions=with_versions)
             # Some providers include the start key in the listing.
-            found = [each for each in entries if after[1] or each.key > after[0]]
-            if found or following is None:
-                return found, following is not None
-            if following == start:
+            new_entries = [entry for entry in entries if after[1] or entry.key > after[0]]
+            if new_entries or next_start is None:
+                return new_entries, next_start is not None
+            if next_start == start:
                 break
-            start = following
+            start = next_start
         raise DeliveryFailed("The target's listing does not terminate.")
 
 
-def etag_in(answer: TargetResponse) -> str:
-    return answer.headers.get(b"etag", b"").decode("latin-1").removeprefix("W/").strip('"')
+def etag_in(response: TargetResponse) -> str:
+    return response.headers.get(b"etag", b"").decode("latin-1").removeprefix("W/").strip('"')
 
 
-def xml_in(answer: TargetResponse) -> Element:
+def xml_in(response: TargetResponse) -> Element:
     """Parse an XML response. Raise `StoreRefused` for an error document, even with status 200."""
     try:
-        root = read_tree(answer.body.lstrip())
+        root = read_tree(response.body.lstrip())
     except ValueError:
         raise _not_a_store() from None
     if root.tag == "Error":
-        raise StoreRefused(answer)
+        raise StoreRefused(response)
     return root
 
 
-def _is_decompressed(answer: TargetResponse) -> bool:
+def _is_decompressed(response: TargetResponse) -> bool:
     """Return True if the provider may have decompressed the object, as R2 does.
 
     Always sending Accept-Encoding is no solution, since other objects would then be compressed.
     """
-    is_weak = answer.headers.get(b"etag", b"").startswith(b"W/")
-    return answer.status < 300 and (is_weak or b"content-length" not in answer.headers)
+    is_weak = response.headers.get(b"etag", b"").startswith(b"W/")
+    return response.status < 300 and (is_weak or b"content-length" not in response.headers)
 
 
 async def _once(data: bytes) -> AsyncGenerator[bytes, None]:
@@ -293,5 +297,5 @@ async def _once(data: bytes) -> AsyncGenerator[bytes, None]:
 
 
 def _not_a_store() -> DeliveryFailed:
-    why = "The response is not from an S3 API. Check the port in the URL."
-    return DeliveryFailed(why, is_down=True)
+    reason = "The response is not from an S3 API. Check the port in the URL."
+    return DeliveryFailed(reason, is_down=True)

@@ -29,10 +29,10 @@ _REGION_IN_HOST = re.compile(
 )
 
 
-def guess_region(url: TargetUrl, given: str) -> str:
+def guess_region(url: TargetUrl, region: str) -> str:
     """Return the configured region, or else the region in the hostname."""
-    found = _REGION_IN_HOST.search(url.host)
-    return found[1] if found and given == DEFAULT_REGION else given
+    match = _REGION_IN_HOST.search(url.host)
+    return match[1] if match and region == DEFAULT_REGION else region
 
 
 @attrs.define(eq=False)
@@ -45,17 +45,21 @@ class StoreSigner:
 
     def sign(self, line: RequestLine, key: StoreKey) -> dict[bytes, bytes]:
         now = datetime.fromtimestamp(self.wall_ms() / 1000 + self._ahead_s, UTC)
-        time = now.strftime("%Y%m%dT%H%M%SZ").encode()
-        scope = b"%b/%b/s3/aws4_request" % (time[:8], self.region.encode())
-        fields = {**line.fields, b"x-amz-date": time}
+        timestamp = now.strftime("%Y%m%dT%H%M%SZ").encode()
+        scope = b"%b/%b/s3/aws4_request" % (timestamp[:8], self.region.encode())
+        fields = {**line.fields, b"x-amz-date": timestamp}
         if key.session_token:
             fields[b"x-amz-security-token"] = key.session_token.encode()
-        covered = {**fields, b"host": self.url.authority.encode()}
-        names = tuple(sorted(covered))
-        draft = ClientSignature(key.id, time, scope, names, b"", fields[b"x-amz-content-sha256"])
-        text = draft.describe(RequestLine(line.method, line.path, line.query, covered))
-        value = sign(signing_key(key.secret, scope), text["StringToSign"])
-        parts = (ALGORITHM, key.id.encode(), scope, b";".join(names), value)
+        signed_headers = {**fields, b"host": self.url.authority.encode()}
+        names = tuple(sorted(signed_headers))
+        draft = ClientSignature(
+            key.id, timestamp, scope, names, b"", fields[b"x-amz-content-sha256"]
+        )
+        signing_inputs = draft.describe(
+            RequestLine(line.method, line.path, line.query, signed_headers)
+        )
+        signature = sign(signing_key(key.secret, scope), signing_inputs["StringToSign"])
+        parts = (ALGORITHM, key.id.encode(), scope, b";".join(names), signature)
         fields[b"authorization"] = b"%b Credential=%b/%b, SignedHeaders=%b, Signature=%b" % parts
         return fields
 

@@ -88,30 +88,30 @@ class Uploader:
             headers |= await self.probes.find_encryption(original.key)
         if TAGS in headers and not await self.probes.knows_tags(original.key):
             self.workarounds.omissions.add("tags")
-        in_parts = partial(self._put_in_parts, source, original, headers, condition)
-        even = _split_evenly(version.size)
+        put_in_parts = partial(self._put_in_parts, source, original, headers, condition)
+        even_spans = _split_evenly(version.size)
         spans = await _find_spans(source, original)
-        largest = max((stop - start for start, stop in spans), default=version.size)
+        largest_bytes = max((stop - start for start, stop in spans), default=version.size)
         is_uneven = _is_uneven(spans)
-        if largest > self._body_bytes_max or (is_uneven and self._needs_even_parts):
-            return await in_parts(even)
+        if largest_bytes > self._body_bytes_max or (is_uneven and self._needs_even_parts):
+            return await put_in_parts(even_spans)
         try:
             if spans:
-                return await in_parts(spans)
+                return await put_in_parts(spans)
             async with _read(source, original, 0, version.size) as body:
-                ask = partial(self.target.ask, "PUT", original.key, body=body)
-                answer = await self.workarounds.send("put", ask, {**headers, **condition})
-                return _verify_etag(answer, body)
+                put_object = partial(self.target.ask, "PUT", original.key, body=body)
+                response = await self.workarounds.send("put", put_object, {**headers, **condition})
+                return _verify_etag(response, body)
         except StoreRefused as error:
             is_too_large = error.status == 413 or error.store_code == "EntityTooLarge"
-            is_at_end = error.asked.method == "POST" and "uploadId" in error.asked.query
-            if is_too_large and largest > even[0][1]:
-                self._body_bytes_max = min(self._body_bytes_max, largest - 1)
-            elif is_uneven and is_at_end and error.status == 400 and not error.is_down:
+            is_completion = error.asked.method == "POST" and "uploadId" in error.asked.query
+            if is_too_large and largest_bytes > even_spans[0][1]:
+                self._body_bytes_max = min(self._body_bytes_max, largest_bytes - 1)
+            elif is_uneven and is_completion and error.status == 400 and not error.is_down:
                 self._needs_even_parts = True
             else:
                 raise
-        return await in_parts(even)
+        return await put_in_parts(even_spans)
 
     async def _put_in_parts(
         self,
@@ -127,20 +127,22 @@ class Uploader:
             for start, stop in spans[len(upload.etags) :]:
                 number = len(upload.etags) + 1
                 async with _read(source, original, start, stop) as part:
-                    answer = await self.target.put_part(key, upload.id, number, part)
+                    response = await self.target.put_part(key, upload.id, number, part)
                 # Another task, such as a repair, may send the same upload.
-                upload.etags[number - 1 : number] = [etag_in(_verify_etag(answer, part))]
+                upload.etags[number - 1 : number] = [etag_in(_verify_etag(response, part))]
                 del part
                 upload.failures = 0
-            listed = "".join(
-                f'<Part><PartNumber>{n}</PartNumber><ETag>"{escape(etag)}"</ETag></Part>'
-                for n, etag in enumerate(upload.etags, 1)
+            parts_xml = "".join(
+                f'<Part><PartNumber>{number}</PartNumber><ETag>"{escape(etag)}"</ETag></Part>'
+                for number, etag in enumerate(upload.etags, 1)
             )
             body = make_payload(
-                f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
+                f"<CompleteMultipartUpload>{parts_xml}</CompleteMultipartUpload>".encode()
             )
-            ask = partial(self.target.ask, "POST", key, {"uploadId": upload.id}, body=body)
-            answer = await self.workarounds.send("complete", ask, condition)
+            complete_upload = partial(
+                self.target.ask, "POST", key, {"uploadId": upload.id}, body=body
+            )
+            response = await self.workarounds.send("complete", complete_upload, condition)
         except StoreRefused as error:
             upload.failures += error.status == 500
             is_final = (
@@ -150,10 +152,10 @@ class Uploader:
                 await self.abort_upload_of(key)
             raise
         # Status 200 with only whitespace means that completion started, not that it finished.
-        if b"CompleteMultipartUploadResult" not in answer.body:
+        if b"CompleteMultipartUploadResult" not in response.body:
             raise DeliveryFailed("The target did not confirm completion of the multipart upload.")
         self._unfinished.pop(key, None)
-        return answer
+        return response
 
     async def _begin(self, key: str, label: str, spans: Spans, headers: Headers) -> _Unfinished:
         """Start or resume the multipart upload of a version."""
@@ -163,8 +165,8 @@ class Uploader:
         await self.abort_upload_of(key)
         if len(self._unfinished) >= UNFINISHED_MAX:
             await self.abort_upload_of(next(iter(self._unfinished)))
-        ask = partial(self.target.ask, "POST", key, {"uploads": ""})
-        upload_id = xml_in(await self.workarounds.send("begin", ask, headers)).findtext(
+        create_upload = partial(self.target.ask, "POST", key, {"uploads": ""})
+        upload_id = xml_in(await self.workarounds.send("begin", create_upload, headers)).findtext(
             "UploadId", ""
         )
         upload = self._unfinished[key] = _Unfinished(label, spans, upload_id)
@@ -184,8 +186,8 @@ class Uploader:
 
         "lacking" means that the tags are unsupported or not permitted.
         """
-        answer = await self._ask_for_tags(key, query)
-        target_tags = _tags_in(answer)
+        response = await self._ask_for_tags(key, query)
+        target_tags = _tags_in(response)
         if (target_tags or {}) == tags:
             return "equal"
         if target_tags is None:
@@ -197,7 +199,7 @@ class Uploader:
             is_possible = bool(target_tags) or await self.probes.can_tag(key, tags)
         if not is_possible:
             self.workarounds.omissions.add(
-                "tags" + " (or the key may not read them)" * (answer.status == 403)
+                "tags" + " (or the key may not read them)" * (response.status == 403)
             )
         return "different" if is_possible else "lacking"
 
@@ -216,10 +218,12 @@ class Uploader:
             f"<Tag><Key>{escape(name)}</Key><Value>{escape(value)}</Value></Tag>"
             for name, value in tags.items()
         )
-        text = f"<Tagging><TagSet>{pairs}</TagSet></Tagging>" if tags else ""
-        ask = partial(self.target.ask, "PUT" if tags else "DELETE", key, {**query, "tagging": ""})
-        answer = await ask(body=make_payload(text.encode()), accept=_NO_TAGS)
-        return answer.status not in _NO_TAGS
+        document = f"<Tagging><TagSet>{pairs}</TagSet></Tagging>" if tags else ""
+        send_tags = partial(
+            self.target.ask, "PUT" if tags else "DELETE", key, {**query, "tagging": ""}
+        )
+        response = await send_tags(body=make_payload(document.encode()), accept=_NO_TAGS)
+        return response.status not in _NO_TAGS
 
     async def delete(self, key: str, condition: Headers) -> None:
         """Delete an object, conditionally if the target supports that."""
@@ -234,18 +238,18 @@ async def _find_spans(source: SourceBucket, original: Original) -> Spans:
         parts = await source.coordinator.contents.parts(original.found, version)
         ends = [*accumulate(part.size for part in parts)]
         return list(pairwise([0, *ends])) or _split_evenly(version.size)
-    is_whole = version.size <= BUFFERED_BYTES_MAX or _MD5.fullmatch(version.etag)
-    return [] if is_whole else _split_evenly(version.size)
+    is_single_put = version.size <= BUFFERED_BYTES_MAX or _MD5.fullmatch(version.etag)
+    return [] if is_single_put else _split_evenly(version.size)
 
 
-def _tags_in(answer: TargetResponse) -> dict[str, str] | None:
-    if answer.status == 404:  # Some providers return 404 for an untagged object.
+def _tags_in(response: TargetResponse) -> dict[str, str] | None:
+    if response.status == 404:  # Some providers return 404 for an untagged object.
         return {}
     # Providers that ignore `?tagging` return the object itself.
-    if answer.status != 200 or b"<Tag" not in answer.body[:200]:
+    if response.status != 200 or b"<Tag" not in response.body[:200]:
         return None
     return {
-        tag.findtext("Key", ""): tag.findtext("Value", "") for tag in xml_in(answer).iter("Tag")
+        tag.findtext("Key", ""): tag.findtext("Value", "") for tag in xml_in(response).iter("Tag")
     }
 
 
@@ -259,12 +263,12 @@ def _is_uneven(spans: Spans) -> bool:
     return len(sizes) > 1 and (len(set(sizes[:-1])) > 1 or not 0 < sizes[-1] <= sizes[0])
 
 
-def _verify_etag(answer: TargetResponse, body: Payload) -> TargetResponse:
+def _verify_etag(response: TargetResponse, body: Payload) -> TargetResponse:
     """Raise `DeliveryFailed` if the returned ETag does not match the uploaded body's MD5."""
-    etag = etag_in(answer).lower()
-    if etag != body.md5.hex() and _MD5.fullmatch(etag) and ENCRYPTION not in answer.headers:
+    etag = etag_in(response).lower()
+    if etag != body.md5.hex() and _MD5.fullmatch(etag) and ENCRYPTION not in response.headers:
         raise DeliveryFailed("The ETag returned by the target does not match the uploaded data.")
-    return answer
+    return response
 
 
 def _read(

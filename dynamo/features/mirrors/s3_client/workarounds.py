@@ -63,7 +63,9 @@ def _without(*names: bytes) -> Callable[[Headers], Headers]:
 
 
 def _unquote_etag(headers: Headers) -> Headers:
-    return {n: value.strip(b'"') if n == b"if-match" else value for n, value in headers.items()}
+    return {
+        name: value.strip(b'"') if name == b"if-match" else value for name, value in headers.items()
+    }
 
 
 def _encode_as_ascii(headers: Headers) -> Headers:
@@ -79,18 +81,20 @@ def _shrink_metadata(headers: Headers) -> Headers:
     return move_label(headers) if size > META_BYTES_MAX and LABEL in headers else headers
 
 
-def _is_unknown(error: StoreRefused, name: str) -> bool:
-    """Return True if the error suggests that a header matching the regex `name` is unsupported."""
-    if named := re.search(r"\b(x-amz|if)-[a-z-]+", error.said.lower()):
-        return error.status in (400, 501) and bool(re.search(name, named[0]))
+def _is_unknown(error: StoreRefused, pattern: str) -> bool:
+    """Return True if the error suggests that a header matching `pattern` is unsupported."""
+    if match := re.search(r"\b(x-amz|if)-[a-z-]+", error.said.lower()):
+        return error.status in (400, 501) and bool(re.search(pattern, match[0]))
     return error.status == 501 or error.store_code in ("NotImplemented", "InvalidArgument")
 
 
 def _leave_out_hint(name: bytes) -> Workaround:
-    def is_named(error: StoreRefused) -> bool:
+    def mentions_header(error: StoreRefused) -> bool:
         return error.status == 400 and name.decode() in error.said.lower()
 
-    return Workaround(_without(name), is_named, omission=f"the header {name.decode().title()}")
+    return Workaround(
+        _without(name), mentions_header, omission=f"the header {name.decode().title()}"
+    )
 
 
 _WORKAROUNDS = (
@@ -129,39 +133,41 @@ class Workarounds:
     _until: dict[tuple[str, Workaround], float] = attrs.field(factory=dict)
     """Expiry time of each cached workaround, by operation."""
 
-    async def send(self, kind: str, ask: Ask, headers: Headers) -> TargetResponse:
+    async def send(self, operation: str, send_request: Ask, headers: Headers) -> TargetResponse:
         """Send a request with as few workarounds as the target needs.
 
-        They are cached per operation (`kind`), since header support varies between operations. A
-        412 that propagates is a real precondition failure.
+        They are cached per `operation`, since header support varies between operations. A 412 that
+        propagates is a real precondition failure.
         """
         now = self.target.clock.seconds()
-        usual = frozenset(each for each in _WORKAROUNDS if self._until.get((kind, each), 0) > now)
-        waiting = [usual]
-        seen = [_apply(usual, headers)]
+        cached_fixes = frozenset(
+            fix for fix in _WORKAROUNDS if self._until.get((operation, fix), 0) > now
+        )
+        candidates = [cached_fixes]
+        header_variants = [_apply(cached_fixes, headers)]
         errors: list[StoreRefused] = []
-        while waiting and len(errors) < ATTEMPTS_MAX:
-            made = waiting.pop(0)
-            sent = _apply(made, headers)
+        while candidates and len(errors) < ATTEMPTS_MAX:
+            fixes = candidates.pop(0)
+            fixed_headers = _apply(fixes, headers)
             try:
-                answer = await ask(headers=sent)
+                response = await send_request(headers=fixed_headers)
             except StoreRefused as error:
                 if error.status == 412 and not await self._still_holds(error.asked.key, headers):
                     raise
                 errors.append(error)
-                helpful = [made | {each} for each in _WORKAROUNDS if each.may_help(error)]
-                if not helpful and (error.is_down or error.status in (404, 409, 413, 500)):
+                extensions = [fixes | {fix} for fix in _WORKAROUNDS if fix.may_help(error)]
+                if not extensions and (error.is_down or error.status in (404, 409, 413, 500)):
                     raise
-                for more in helpful:
-                    if (changed := _apply(more, headers)) not in seen:
-                        seen.append(changed)
-                        waiting.append(more)
+                for candidate in extensions:
+                    if (variant := _apply(candidate, headers)) not in header_variants:
+                        header_variants.append(variant)
+                        candidates.append(candidate)
             else:
-                self._until |= {(kind, each): now + each.lasts_s for each in made - usual}
+                self._until |= {(operation, fix): now + fix.lasts_s for fix in fixes - cached_fixes}
                 self.omissions |= {
-                    each.omission for each in made if each.change(headers) != headers
+                    fix.omission for fix in fixes if fix.change(headers) != headers
                 } - {""}
-                return answer
+                return response
         raise _choose(errors)
 
     async def _still_holds(self, key: str, headers: Mapping[bytes, bytes]) -> bool:
@@ -171,13 +177,13 @@ class Workarounds:
         head = await self.target.head(key)
         if b"if-match" not in headers:
             return head.status == 404
-        wanted = headers[b"if-match"].decode("latin-1").removeprefix("W/").strip('"')
-        return head.status != 404 and etag_in(head) == wanted
+        expected_etag = headers[b"if-match"].decode("latin-1").removeprefix("W/").strip('"')
+        return head.status != 404 and etag_in(head) == expected_etag
 
 
-def _apply(made: frozenset[Workaround], headers: Headers) -> Headers:
-    for each in _WORKAROUNDS:
-        headers = each.change(headers) if each in made else headers
+def _apply(workarounds: frozenset[Workaround], headers: Headers) -> Headers:
+    for workaround in _WORKAROUNDS:
+        headers = workaround.change(headers) if workaround in workarounds else headers
     return headers
 
 

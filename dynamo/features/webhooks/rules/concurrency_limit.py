@@ -13,9 +13,10 @@ import attrs
 FIRST_LIMIT = 2
 """Initial concurrency. With 1, a single stalled event would block all others."""
 
-QUEUE_SHARE, QUEUE_FACTOR = 0.5, 1.5
-"""A request counts as queued if its latency exceeds this fraction of the timeout and this multiple
-of the unloaded latency."""
+QUEUE_SHARE = 0.5
+QUEUE_FACTOR = 1.5
+"""A request counts as queued if its latency exceeds both `QUEUE_SHARE` of the timeout and this
+multiple of the unloaded latency."""
 
 STUCK_SHARE = 0.025
 """Fraction of the timeout after which a request may be stuck behind another connection."""
@@ -78,13 +79,13 @@ class ConcurrencyLimit:
 
     def on_response(self, ticket: Ticket, now: float) -> None:
         """Adjust the limit according to a response's latency."""
-        took_s = now - ticket.began
+        latency_s = now - ticket.began
         self._answered = max(self._answered, ticket.began)
         if ticket.running == 1:
-            self._baseline_s = took_s
+            self._baseline_s = latency_s
         # There is no baseline until the first request has completed.
-        usual_s = self._baseline_s or took_s
-        if took_s > max(QUEUE_SHARE * self.timeout_s, QUEUE_FACTOR * usual_s):
+        baseline_s = self._baseline_s or latency_s
+        if latency_s > max(QUEUE_SHARE * self.timeout_s, QUEUE_FACTOR * baseline_s):
             self._limit = max(1, min(self._limit, ticket.running - 1))
         else:
             self._limit = min(self._limit + 1, self.most)

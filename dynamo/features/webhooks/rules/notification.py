@@ -131,11 +131,11 @@ def name_hidden_event(change: Change) -> str:
     reported the upload.
     """
     upload = "" if change.version is None else change.version.meta.get(UPLOADED, "")
-    event, _, ms = upload.partition(" ")
-    return event if ms.isdecimal() and int(ms) >= change.unread_ms else ""
+    event, _, time_ms = upload.partition(" ")
+    return event if time_ms.isdecimal() and int(time_ms) >= change.unread_ms else ""
 
 
 def _name_creation(version: Version) -> str:
-    if made_by := version.meta.get(MADE_BY):
-        return f"ObjectCreated:{made_by}"
+    if operation := version.meta.get(MADE_BY):
+        return f"ObjectCreated:{operation}"
     return MULTIPART if "-" in version.etag else PUT

@@ -20,4 +20,6 @@ _WORDS = TargetMessages(
 
 def webhook_problems(deliveries: Statuses, now: float) -> Iterator[Problem]:
     """Yield the health problems of all webhooks. `now` is in Unix seconds."""
-    return target_problems([each for each in deliveries if each.kind == "webhook"], now, _WORDS)
+    return target_problems(
+        [delivery for delivery in deliveries if delivery.kind == "webhook"], now, _WORDS
+    )

@@ -68,20 +68,22 @@ def _hash_upload(bucket: str, change: Change) -> int:
 class EventWriter:
     """Filters changes by a bucket's notification rules, and encodes them as events."""
 
-    def __init__(self, bucket: Bucket, rules: Sequence[EventRule], sent: SentUploads) -> None:
+    def __init__(
+        self, bucket: Bucket, rules: Sequence[EventRule], sent_uploads: SentUploads
+    ) -> None:
         self._name = bucket.name
-        self._sent = sent
+        self._sent = sent_uploads
         self._rules = {event: [rule for rule in rules if rule.is_for(event)] for event in EVENTS}
-        about = {
+        bucket_fields = {
             "name": bucket.name,
             "ownerIdentity": {"principalId": bucket.properties.owner},
             "arn": f"arn:aws:s3:::{bucket.name}",
         }
         # Every write causes a request, so encode the constant fields only once.
         self._templates = {
-            (event, rule.id): _make_template(event, rule.id, about)
-            for event, found in self._rules.items()
-            for rule in found
+            (event, rule.id): _make_template(event, rule.id, bucket_fields)
+            for event, event_rules in self._rules.items()
+            for rule in event_rules
         }
 
     def is_wanted(self, change: Change) -> bool:
@@ -95,14 +97,14 @@ class EventWriter:
 
     def write(self, changes: Sequence[Change]) -> bytes:
         """Return a request body with one record per matching change, or b"" if none match."""
-        wanted = [(each, *chosen) for each in changes if (chosen := self._choose(each))]
-        if not wanted:
+        events = [(change, *match) for change in changes if (match := self._choose(change))]
+        if not events:
             return b""
-        first, event, _ = wanted[0]
+        first_change, event, _ = events[0]
         return b'{"Records":[%b],"EventName":"s3:%b","Key":%b}' % (
-            b",".join([self._write_record(*each) for each in wanted]),
+            b",".join([self._write_record(*record) for record in events]),
             event.encode(),
-            _encode(f"{self._name}/{first.key}"),
+            _encode(f"{self._name}/{first_change.key}"),
         )
 
     def _choose(self, change: Change) -> tuple[str, str] | None:
@@ -127,21 +129,29 @@ class EventWriter:
     def _write_record(self, change: Change, event: str, rule_id: str) -> bytes:
         key = change.key
         version = change.version
-        about: dict[str, Any] = {"key": key if _is_plain(key) else quote_plus(key, "/")}
+        object_fields: dict[str, Any] = {"key": key if _is_plain(key) else quote_plus(key, "/")}
         if change.event == "stored" and version is not None:
-            about["size"], about["eTag"] = version.size, etag_of(version.etag)
-            about["contentType"] = version.content_type
-            about["userMetadata"] = {
+            object_fields["size"] = version.size
+            object_fields["eTag"] = etag_of(version.etag)
+            object_fields["contentType"] = version.content_type
+            object_fields["userMetadata"] = {
                 "X-Amz-Meta-" + "-".join(map(str.capitalize, name.split("-"))): value
                 for name, value in version.meta.items()
                 if not name.startswith(":")
             }
         if change.version_id:
-            about["versionId"] = change.version_id
-        about["sequencer"] = f"{change.order:016X}"
-        seconds, ms = divmod(change.time_ms, 1000)
-        who = _encode("" if change.author is None else change.author.key or change.author.kind)
-        return self._templates[event, rule_id] % (_write_second(seconds), ms, who, _encode(about))
+            object_fields["versionId"] = change.version_id
+        object_fields["sequencer"] = f"{change.order:016X}"
+        seconds, milliseconds = divmod(change.time_ms, 1000)
+        principal = _encode(
+            "" if change.author is None else change.author.key or change.author.kind
+        )
+        return self._templates[event, rule_id] % (
+            _write_second(seconds),
+            milliseconds,
+            principal,
+            _encode(object_fields),
+        )
 
 
 def _make_template(event: str, rule_id: str, bucket: dict[str, Any]) -> bytes:
