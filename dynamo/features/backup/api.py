@@ -60,9 +60,9 @@ class BackupApi:
         """Export the same, but of the revocations only some that a backup lacks."""
         return await self._export(request, await _read(request, protocol.CatalogWanted))
 
-    async def _export(self, request: Request, wanted: protocol.CatalogWanted | None) -> Answer:
+    async def _export(self, request: Request, params: protocol.CatalogWanted | None) -> Answer:
         request.audit_note = AuditNote(is_change=True)
-        catalog = await self.catalog.read(wanted)
+        catalog = await self.catalog.read(params)
         if catalog.sealing_keys and request.access.kind != "admin" and not request.is_local():
             raise AccessDenied(
                 "access_denied",
@@ -75,9 +75,9 @@ class BackupApi:
     @_described(PositionExpired)
     async def list_changed_files(self, request: Request) -> Answer:
         """List the files whose content or metadata has changed."""
-        wanted = await _read(request, protocol.ChangesWanted)
-        bucket = await self.catalog.find(wanted)
-        page = await self.catalog.feed.read(bucket.name, wanted.position or None, with_minor=True)
+        params = await _read(request, protocol.ChangesWanted)
+        bucket = await self.catalog.find(params)
+        page = await self.catalog.feed.read(bucket.name, params.position or None, with_minor=True)
         keys = [change.key for change in page.changes]
         return _answer(protocol.ChangedFiles(keys, page.next, page.has_more, page.is_complete))
 
@@ -85,19 +85,19 @@ class BackupApi:
     @_described()
     async def list_records(self, request: Request) -> Answer:
         """List files with all their versions and siblings."""
-        wanted = await _read(request, protocol.ListingWanted)
-        source = await self._source(wanted)
-        return _answer(await source.list_records(wanted.after, wanted.until))
+        params = await _read(request, protocol.ListingWanted)
+        source = await self._source(params)
+        return _answer(await source.list_records(params.after, params.until))
 
     @app.route("/v1/backup/records", methods=["POST"])
     @_described()
     async def read_records(self, request: Request) -> Answer:
         """Read the content of small files, and the chunk digests of large ones."""
-        wanted = await _read(request, protocol.RecordsWanted)
-        for name in wanted.names:
+        params = await _read(request, protocol.RecordsWanted)
+        for name in params.names:
             _check_name(*name)
-        source = await self._source(wanted)
-        return _answer(await source.read_records(wanted.names))
+        source = await self._source(params)
+        return _answer(await source.read_records(params.names))
 
     @app.route("/v1/backup/content", methods=["POST"])
     @_described(
@@ -105,17 +105,17 @@ class BackupApi:
     )
     async def read_content(self, request: Request) -> None:
         """Read a byte range of a large file as stored, without decrypting it."""
-        wanted = await _read(request, protocol.ContentWanted)
-        _check_name(wanted.key, wanted.version_id)
-        source = await self._source(wanted)
-        length = (b"Content-Length", b"%d" % (wanted.stop - wanted.start))
+        params = await _read(request, protocol.ContentWanted)
+        _check_name(params.key, params.version_id)
+        source = await self._source(params)
+        length_header = (b"Content-Length", b"%d" % (params.stop - params.start))
         try:
             async with aclosing(
-                cast("AsyncGenerator[bytes]", await source.stream(wanted))
+                cast("AsyncGenerator[bytes]", await source.stream(params))
             ) as pieces:
                 async for piece in pieces:
                     if not request.startedWriting:
-                        request.begin(200, [*_HEADERS, length])
+                        request.begin(200, [*_HEADERS, length_header])
                     await request.send(piece)
         except MissingChunks:
             raise Refused("missing", CONTENT_MISSING) from None
@@ -124,56 +124,56 @@ class BackupApi:
     @_described(Refused("replaced", "The version no longer exists."))
     async def verify_content(self, request: Request) -> Answer:
         """Check that a byte range of a large file is readable, without sending it."""
-        wanted = await _read(request, protocol.ContentWanted)
-        _check_name(wanted.key, wanted.version_id)
-        if wanted.stop - wanted.start > protocol.SEGMENT_BYTES:
+        params = await _read(request, protocol.ContentWanted)
+        _check_name(params.key, params.version_id)
+        if params.stop - params.start > protocol.SEGMENT_BYTES:
             raise TooLarge("range", protocol.SEGMENT_BYTES)
-        source = await self._source(wanted)
-        return _answer(await source.is_readable(wanted))
+        source = await self._source(params)
+        return _answer(await source.is_readable(params))
 
     @app.route("/v1/backup/entries", methods=["POST"])
     @_described(Refused("settings_changed", "The access settings changed during the restore."))
     async def restore_entries(self, request: Request) -> Answer:
         """Restore access keys, permissions, revocations and remotes."""
-        wanted = await _read(request, protocol.EntriesToRestore)
+        params = await _read(request, protocol.EntriesToRestore)
         self.catalog.require_restores()
-        return _answer(await self.catalog.restore_entries(wanted))
+        return _answer(await self.catalog.restore_entries(params))
 
     @app.route("/v1/backup/buckets", methods=["POST"])
     @_described(Refused("other_bucket", "The cluster has another bucket of this name."))
     async def begin_bucket(self, request: Request) -> Answer:
         """Create a bucket from a backup."""
-        wanted = await _read(request, protocol.BucketToRestore)
+        params = await _read(request, protocol.BucketToRestore)
         self.catalog.require_restores()
-        return _answer(await self.catalog.begin_bucket(wanted))
+        return _answer(await self.catalog.begin_bucket(params))
 
     @app.route("/v1/backup/files", methods=["POST"])
     @_described()
     async def restore_records(self, request: Request) -> Answer:
         """Restore files with their original timestamps and version ids."""
-        wanted = await _read(request, protocol.RecordsToRestore)
-        for record in wanted.records:
+        params = await _read(request, protocol.RecordsToRestore)
+        for record in params.records:
             _check_name(record.key, record.version_id)
-        target = await self._target(wanted)
-        return _answer(await target.restore(wanted, request.body))
+        target = await self._target(params)
+        return _answer(await target.restore(params, request.body))
 
     @app.route("/v1/backup/uploads", methods=["POST"])
     @_described()
     async def find_upload(self, request: Request) -> Answer:
         """Start or resume the segmented restore of a very large file."""
-        wanted = await _read(request, protocol.UploadWanted)
-        check_key(wanted.key)
-        target = await self._target(wanted)
-        return _answer(await target.find_upload(wanted))
+        params = await _read(request, protocol.UploadWanted)
+        check_key(params.key)
+        target = await self._target(params)
+        return _answer(await target.find_upload(params))
 
     @app.route("/v1/backup/segments", methods=["POST"])
     @_described()
     async def store_segment(self, request: Request) -> Answer:
         """Store a segment of a very large file."""
-        wanted = await _read(request, protocol.SegmentToStore)
-        check_key(wanted.key)
-        target = await self._target(wanted)
-        await target.store_segment(wanted, request.body)
+        params = await _read(request, protocol.SegmentToStore)
+        check_key(params.key)
+        target = await self._target(params)
+        await target.store_segment(params, request.body)
         return _answer(None)
 
     @app.route("/v1/backup/finish", methods=["POST"])
@@ -183,26 +183,26 @@ class BackupApi:
         await self.catalog.finish_bucket(await _read(request, protocol.BucketToFinish))
         return _answer(None)
 
-    async def _source(self, wanted: protocol.OfBucket) -> BackupSource:
-        return BackupSource(self.catalog.coordinator, await self.catalog.find(wanted))
+    async def _source(self, params: protocol.OfBucket) -> BackupSource:
+        return BackupSource(self.catalog.coordinator, await self.catalog.find(params))
 
-    async def _target(self, wanted: protocol.OfBucket) -> RestoreTarget:
+    async def _target(self, params: protocol.OfBucket) -> RestoreTarget:
         self.catalog.require_restores()
-        return RestoreTarget(self.catalog.coordinator, await self.catalog.find(wanted))
+        return RestoreTarget(self.catalog.coordinator, await self.catalog.find(params))
 
 
-async def _read(request: Request, kind: type[T]) -> T:
+async def _read(request: Request, struct_type: type[T]) -> T:
     """Decode the length-prefixed struct at the start of a request body."""
     access_of(request).require_permanent("back up or restore the cluster")
     read_query(request, NO_PARAMETERS)
-    request.audit_note = AuditNote(is_change=kind in _CHANGES)
+    request.audit_note = AuditNote(is_change=struct_type in _CHANGES)
     size = int.from_bytes(await request.body.read(protocol.LENGTH_BYTES))
     if size > protocol.STRUCT_BYTES_MAX:
         raise TooLarge("request", protocol.STRUCT_BYTES_MAX)
-    data = await BodySection(request.body, size).read(size)
+    body = await BodySection(request.body, size).read(size)
     request.access.confirm()
     try:
-        return msgspec.msgpack.decode(data, type=kind)
+        return msgspec.msgpack.decode(body, type=struct_type)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise BadRequest("bad_body", f"Invalid backup request: {error}.") from None
 
@@ -213,5 +213,5 @@ def _check_name(key: str, version_id: str) -> None:
         raise BadRequest("bad_body", f"{version_id[:60]!r} is not a valid version id.")
 
 
-def _answer(value: object) -> Answer:
-    return Answer(200, list(_HEADERS), msgspec.msgpack.encode(value))
+def _answer(payload: object) -> Answer:
+    return Answer(200, list(_HEADERS), msgspec.msgpack.encode(payload))

@@ -79,50 +79,60 @@ class ClusterCatalog:
     cluster: str
     requires_keys: bool
 
-    async def read(self, wanted: CatalogWanted | None = None) -> Catalog:
+    async def read(self, request: CatalogWanted | None = None) -> Catalog:
         """Return the catalog from a majority of the members. Raises `QuorumNotMet`.
 
-        Without `wanted`, it has no segments, and includes all revocations.
+        Without `request`, it has no segments, and includes all revocations.
         """
         coordinator = self.coordinator
         coordinator.replicas.require_joined()
         await coordinator.buckets.register.merge_majority(self._deadline())
         table = coordinator.buckets.table
-        export = await read_table(table, coordinator.clock, wanted)
+        export = await read_table(table, coordinator.clock, request)
         states = export.states
         buckets = [state for state in states if state.exists and not state.is_entry]
-        live = [state for state in states if state.exists and state.is_entry]
-        entries = _sort_entries(live)
+        live_entries = [state for state in states if state.exists and state.is_entry]
+        entries = _sort_entries(live_entries)
         totals = await coordinator.totals.of(buckets)
-        saved = []
+        saved_buckets = []
         for bucket in buckets:
-            each = replace(_save_bucket(bucket), entries=tuple(entries.pop(bucket.bucket_id, ())))
+            saved_bucket = replace(
+                _save_bucket(bucket), entries=tuple(entries.pop(bucket.bucket_id, ()))
+            )
             if (total := totals.get(bucket.name)) is not None:
                 versions = total.versions if isinstance(total, VersionedTotal) else total.objects
-                each = replace(each, versions=versions, size=total.bytes)
-            saved.append(each)
+                saved_bucket = replace(saved_bucket, versions=versions, size=total.bytes)
+            saved_buckets.append(saved_bucket)
         # Skip deleted buckets' entries: another cluster may reuse their ids.
-        entries = {each: entries[each] for each in entries if table.deleted_name(each) is None}
-        contents = {state.name: state.properties.entry for state in live}
-        sealing = [self.sealing.unwrap(v) for n, v in contents.items() if n.startswith(SEALING)]
+        entries = {
+            bucket_id: entries[bucket_id]
+            for bucket_id in entries
+            if table.deleted_name(bucket_id) is None
+        }
+        contents = {state.name: state.properties.entry for state in live_entries}
+        sealing_keys = [
+            self.sealing.unwrap(content)
+            for name, content in contents.items()
+            if name.startswith(SEALING)
+        ]
         layout = coordinator.view.layout
         return Catalog(
             cluster=self.cluster,
             births=(layout.birth, *layout.former_births),
             now_ms=coordinator.wall_ms(),
-            buckets=tuple(saved),
-            entries=tuple(entry for some in entries.values() for entry in some),
+            buckets=tuple(saved_buckets),
+            entries=tuple(entry for group in entries.values() for entry in group),
             first_key=contents.get(FIRST, b"").decode(),
-            sealing_keys=tuple(dict.fromkeys(sealing)),
+            sealing_keys=tuple(dict.fromkeys(sealing_keys)),
             permissions=read_permissions(states, table, requires_keys=self.requires_keys),
             segments=export.segments,
         )
 
-    async def find(self, wanted: OfBucket) -> Bucket:
+    async def find(self, request: OfBucket) -> Bucket:
         """Return a bucket. Raise `NoSuchBucket` if it was deleted, even if it was recreated."""
-        bucket = await self.coordinator.find_bucket(check_bucket(wanted.bucket))
-        if bucket.bucket_id != wanted.bucket_id:
-            raise NoSuchBucket(wanted.bucket)
+        bucket = await self.coordinator.find_bucket(check_bucket(request.bucket))
+        if bucket.bucket_id != request.bucket_id:
+            raise NoSuchBucket(request.bucket)
         return bucket
 
     def _deadline(self) -> float:
@@ -135,25 +145,25 @@ class ClusterCatalog:
             DEDUPLICATED_RETRIES, "A restore needs release 0.4"
         )
 
-    async def restore_entries(self, wanted: EntriesToRestore) -> list[Outcome]:
+    async def restore_entries(self, request: EntriesToRestore) -> list[Outcome]:
         """Add cluster encryption keys and missing entries, and apply permission changes."""
-        for key in wanted.sealing_keys:
+        for key in request.sealing_keys:
             if len(key) != SEALING_KEY_BYTES:
                 raise BadRequest("bad_body", "A cluster encryption key has an invalid length.")
             await self.sealing.adopt(key)
-        bucket = None if wanted.of is None else await self.find(wanted.of)
+        bucket = None if request.of is None else await self.find(request.of)
         table = PermissionTable(self.coordinator.buckets)
-        if wanted.access is not None:
+        if request.access is not None:
             if bucket is None:
                 raise BadRequest("bad_body", "Access settings need a bucket.")
-            await table.change_access(bucket, wanted.access)
-        outcomes = [await self._restore_entry(entry, bucket) for entry in wanted.entries]
-        outcomes += [await table.change_entry(change) for change in wanted.changes]
-        outcomes += [await table.record_logout(*logout) for logout in wanted.logouts]
-        if wanted.former_token:
-            outcomes.append(await table.retire_token(wanted.former_token))
-        if wanted.source is not None:
-            await table.record_source(*wanted.source)
+            await table.change_access(bucket, request.access)
+        outcomes = [await self._restore_entry(entry, bucket) for entry in request.entries]
+        outcomes += [await table.change_entry(change) for change in request.changes]
+        outcomes += [await table.record_logout(*logout) for logout in request.logouts]
+        if request.former_token:
+            outcomes.append(await table.retire_token(request.former_token))
+        if request.source is not None:
+            await table.record_source(*request.source)
         return outcomes
 
     async def _restore_entry(self, entry: SavedEntry, bucket: Bucket | None) -> Outcome:
@@ -174,12 +184,14 @@ class ClusterCatalog:
                 name = replace(right, bucket_id=bucket.bucket_id).entry_name
         elif target is not None and bucket is not None:
             content = msgspec.msgpack.encode(replace(target, bucket_id=bucket.bucket_id))
-        known = await buckets.latest(name)
-        if known.exists and known.properties.entry == content:
+        existing = await buckets.latest(name)
+        if existing.exists and existing.properties.entry == content:
             return "same"
         # A webhook or remote restricted to a deleted bucket is unusable, so replace it.
-        is_replaceable = target is not None and bucket is not None and not self._has_bucket(known)
-        if known.generation and not is_replaceable:
+        is_replaceable = (
+            target is not None and bucket is not None and not self._has_bucket(existing)
+        )
+        if existing.generation and not is_replaceable:
             return "differs"
         with suppress(BucketExists):
             await buckets.make(name, BucketProperties(entry=content), change=is_replaceable)
@@ -191,50 +203,55 @@ class ClusterCatalog:
         table = self.coordinator.buckets.table
         return entry.exists and table.deleted_name(_bucket_id_of(entry)) is None
 
-    async def begin_bucket(self, wanted: BucketToRestore) -> SavedBucket:
+    async def begin_bucket(self, request: BucketToRestore) -> SavedBucket:
         """Create a bucket from a backup if missing. Fail if an unrelated bucket has its name."""
-        saved = wanted.saved
+        saved = request.saved
         buckets = self.coordinator.buckets
-        known = await buckets.latest(check_bucket(saved.name))
-        if known.exists and known.created_ms == saved.created_ms:
-            return _save_bucket(known)
-        documents = [each for each in saved.documents if each[0] not in ACTIVE + _LOCAL_DOCUMENTS]
+        existing = await buckets.latest(check_bucket(saved.name))
+        if existing.exists and existing.created_ms == saved.created_ms:
+            return _save_bucket(existing)
+        documents = [doc for doc in saved.documents if doc[0] not in ACTIVE + _LOCAL_DOCUMENTS]
         properties = replace(
             with_fields(BucketProperties(), saved.properties),
             documents=load_documents((*documents, (RESTORING, 0, "true"), (RESTORED, 0, "{}"))),
             entry=b"",
         )
-        if known.exists:
+        if existing.exists:
             refusal = Refused("other_bucket", "The cluster has another bucket of this name.")
-            if not wanted.replaces_empty:
+            if not request.replaces_empty:
                 raise refusal
             await self.coordinator.delete_empty_bucket(saved.name, refusal)
-        made = await buckets.make(saved.name, properties, change=False, created_ms=saved.created_ms)
-        return _save_bucket(made.bucket)
+        claim = await buckets.make(
+            saved.name, properties, change=False, created_ms=saved.created_ms
+        )
+        return _save_bucket(claim.bucket)
 
-    async def finish_bucket(self, wanted: BucketToFinish) -> None:
+    async def finish_bucket(self, request: BucketToFinish) -> None:
         """Complete a bucket's restore, and start its webhooks and mirrors as if newly added."""
-        bucket = await self.find(wanted)
+        bucket = await self.find(request)
         now_ms = self.coordinator.wall_ms()
-        texts = {name: text for name, text in wanted.documents.items() if name in ACTIVE}
+        documents = {name: text for name, text in request.documents.items() if name in ACTIVE}
         try:
-            rules = Notification.decode(texts.get(NOTIFICATION, "")).rules
-            mirrors = msgspec.json.decode(texts.get(REPLICATION) or "[]", type=list[MirrorRule])
+            rules = Notification.decode(documents.get(NOTIFICATION, "")).rules
+            mirrors = msgspec.json.decode(documents.get(REPLICATION) or "[]", type=list[MirrorRule])
         except msgspec.MsgspecError as error:
             raise BadRequest("bad_body", f"Invalid bucket configuration: {error}.") from None
         if rules:
             position = (await self.feed.read(bucket.name, None)).next
             start = WebhookStart(self.coordinator.replicas.rng.randbytes(4).hex(), position, now_ms)
-            texts[NOTIFICATION] = Notification().with_rules(rules, start).encode()
+            documents[NOTIFICATION] = Notification().with_rules(rules, start).encode()
         if mirrors:
             # Permission to overwrite a mirror's target applied only to the old cluster.
-            reset = [replace(each, site="", decision=None, decided_ms=0) for each in mirrors]
-            texts |= replace_mirrors(BucketProperties(), reset, now_ms)
+            new_mirrors = [replace(rule, site="", decision=None, decided_ms=0) for rule in mirrors]
+            documents |= replace_mirrors(BucketProperties(), new_mirrors, now_ms)
 
-        def edit(present: BucketProperties) -> Mapping[str, str]:
-            if not present.document(RESTORING):
+        def edit(properties: BucketProperties) -> Mapping[str, str]:
+            if not properties.document(RESTORING):
                 return {}
-            return {RESTORING: "", **{n: t for n, t in texts.items() if not present.document(n)}}
+            return {
+                RESTORING: "",
+                **{n: t for n, t in documents.items() if not properties.document(n)},
+            }
 
         await self.coordinator.change_documents(bucket.name, edit)
 
@@ -251,11 +268,11 @@ def _save_bucket(bucket: Bucket) -> SavedBucket:
 
 def _sort_entries(entries: list[Bucket]) -> dict[bytes, list[SavedEntry]]:
     """Group the entries to back up by bucket id, with cluster-wide ones first."""
-    found = defaultdict[bytes, list[SavedEntry]](list, {b"": []})
+    groups = defaultdict[bytes, list[SavedEntry]](list, {b"": []})
     for entry in entries:
         if not entry.name.startswith(LOCAL_ENTRIES):
-            found[_bucket_id_of(entry)].append(SavedEntry(entry.name, entry.properties.entry))
-    return found
+            groups[_bucket_id_of(entry)].append(SavedEntry(entry.name, entry.properties.entry))
+    return groups
 
 
 def _bucket_id_of(entry: Bucket) -> bytes:
@@ -266,10 +283,10 @@ def _bucket_id_of(entry: Bucket) -> bytes:
 
 def _decode_target(name: str, content: bytes) -> Remote | StoredWebhook | None:
     """Decode a webhook or remote entry. Return None for other entries."""
-    for prefix, kind in _TARGETS.items():
+    for prefix, entry_type in _TARGETS.items():
         if name.startswith(prefix):
             try:
-                return msgspec.msgpack.decode(content, type=kind)
+                return msgspec.msgpack.decode(content, type=entry_type)
             except msgspec.MsgspecError as error:
                 raise BadRequest("bad_body", f"Invalid remote or webhook: {error}.") from None
     return None

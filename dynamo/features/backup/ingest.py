@@ -90,10 +90,12 @@ class RestoreTarget:
     async def restore(self, request: RecordsToRestore, body: ByteSource) -> list[RecordOutcome]:
         """Restore records, reading large content from `body`. Raises `StorageFull`."""
         records = request.records
-        is_streamed = any(_is_large(version) for each in records for version in each.versions)
-        work = (self._restore_or_report(record, body, request) for record in records)
+        is_streamed = any(_is_large(version) for record in records for version in record.versions)
+        restores = (self._restore_or_report(record, body, request) for record in records)
         outcomes = (
-            await results_in_batches(work, 1) if is_streamed else await results_in_batches(work)
+            await results_in_batches(restores, 1)
+            if is_streamed
+            else await results_in_batches(restores)
         )
         await self.coordinator.closing.require_open(self.bucket)
         return outcomes
@@ -132,60 +134,62 @@ class RestoreTarget:
             return RecordOutcome(
                 "failed", "The file has a version id, but the bucket is unversioned."
             )
-        held = await self._read_held(saved)
-        damaged: dict[int, Version] = {}
+        existing = await self._read_held(saved)
+        repairs: dict[int, Version] = {}
         context: Context = {}
-        wanted = missing_versions(saved.versions, [describe_version(v) for v in held.siblings()])
-        if wanted is None:
+        indexes = missing_versions(
+            saved.versions, [describe_version(v) for v in existing.siblings()]
+        )
+        if indexes is None:
             if not request.overwrites:
                 return RecordOutcome("differs")
-            for present in held.siblings():
-                if why := why_locked(present, coordinator.wall_ms(), bypass=False):
-                    return RecordOutcome("locked", why)
-            wanted = list(range(len(saved.versions)))
-            context = held.context
-        elif unreadable := request.repairs.get(saved.name):
-            damaged, context = _plan_repair(saved, held, unreadable)
-            wanted += damaged
+            for sibling in existing.siblings():
+                if reason := why_locked(sibling, coordinator.wall_ms(), bypass=False):
+                    return RecordOutcome("locked", reason)
+            indexes = list(range(len(saved.versions)))
+            context = existing.context
+        elif unreadable_indexes := request.repairs.get(saved.name):
+            repairs, context = _plan_repair(saved, existing, unreadable_indexes)
+            indexes += repairs
         # Under last-write-wins, the restored version must be newer than the delete it undoes.
-        stamps = [max(v.stamp, v.place[0]) for v in held.versions if keeps_latest]
-        least = max(stamps, default=0) + 1
-        for number, (version, section) in enumerate(zip(saved.versions, sections, strict=True)):
-            if number in wanted:
-                stamp = max(version.stamp, least)
-                await self._write(saved, version, section, stamp, context, damaged.get(number))
+        stamps = [max(v.stamp, v.place[0]) for v in existing.versions if keeps_latest]
+        min_stamp = max(stamps, default=0) + 1
+        for index, (version, section) in enumerate(zip(saved.versions, sections, strict=True)):
+            if index in indexes:
+                stamp = max(version.stamp, min_stamp)
+                await self._write(saved, version, section, stamp, context, repairs.get(index))
                 context = {}
             await section.skip()
-        return RecordOutcome("restored" if wanted else "same")
+        return RecordOutcome("restored" if indexes else "same")
 
     async def _read_held(self, saved: SavedRecord) -> Record:
         """Return the cluster's record, or `EMPTY` if it is corrupt on every owner."""
         replicas = self.coordinator.replicas
         view = self.coordinator.view
         try:
-            found = await replicas.read(self.bucket, saved.key, self._options, saved.version_id)
+            lookup = await replicas.read(self.bucket, saved.key, self._options, saved.version_id)
         except QuorumNotMet:
-            read = Read(self.bucket.bucket_id, saved.name.encode(), True)
+            request = Read(self.bucket.bucket_id, saved.name.encode(), True)
             copies = replicas.quorum_for(self.bucket, self._options, "read").n
-            owners = view.ring.owners(view.ring.partition(read.bucket_id, read.key), copies)
-            outcomes = await all_outcomes(view.replica(name).call(read) for name in owners)
+            owners = view.ring.owners(view.ring.partition(request.bucket_id, request.key), copies)
+            outcomes = await all_outcomes(view.replica(name).call(request) for name in owners)
             if all(not ok and result.check(Corrupt) for ok, result in outcomes):
                 return EMPTY
             raise
-        return found.record
+        return lookup.record
 
     async def _write(
         self,
         record: SavedRecord,
         saved: SavedVersion,
-        rest: ByteSource,
+        stream: ByteSource,
         stamp: int,
-        seen: Context,
-        damaged: Version | None,
+        context: Context,
+        damaged_version: Version | None,
     ) -> None:
-        """Store one version. `rest` is the streamed part of its content.
+        """Store one version. `stream` is the streamed part of its content.
 
-        `damaged` is the unreadable version that it replaces, if any.
+        `damaged_version` is the unreadable version that it replaces, if any.
         """
         bucket = self.bucket
         parts = self._parts_of(record.key)
@@ -195,15 +199,15 @@ class RestoreTarget:
         with VersionImport(self.coordinator, bucket, record.name.encode(), self._options) as target:
             part_list = saved.body if PARTS_META in saved.meta else b""
             is_large = _is_large(saved)
-            body = rest if is_large else BufferedBody(saved.body)
+            body = stream if is_large else BufferedBody(saved.body)
             draft = await target.receive(Upload(body=body, in_chunks=is_large, is_plain=True))
             if part_list:
                 summary = f"{parts_count(saved.meta[PARTS_META])} {len(part_list)}"
                 saved = replace(saved, meta={**saved.meta, PARTS_META: summary})
             if part_list or saved.upload_id:
-                count = saved.size // SEGMENT_BYTES if saved.upload_id else 0
-                segments = await parts.read(saved.upload_id, count)
-                if len(segments) < count:
+                segment_count = saved.size // SEGMENT_BYTES if saved.upload_id else 0
+                segments = await parts.read(saved.upload_id, segment_count)
+                if len(segments) < segment_count:
                     raise NotReady(
                         "A client aborted the multipart upload used to restore the file."
                     )
@@ -212,52 +216,54 @@ class RestoreTarget:
                 raise BadRequest(
                     "bad_body", "The content length does not match the version's size."
                 )
-            if damaged is not None:
-                self._check_lock(damaged, draft)
-            await target.commit(finish_draft(draft, saved, stamp), seen)
+            if damaged_version is not None:
+                self._check_lock(damaged_version, draft)
+            await target.commit(finish_draft(draft, saved, stamp), context)
 
-    def _check_lock(self, damaged: Version, draft: Version) -> None:
+    def _check_lock(self, damaged_version: Version, draft: Version) -> None:
         """Reject the repair of a locked version unless its digests match the backup's."""
-        why = why_locked(damaged, self.coordinator.wall_ms(), bypass=False)
-        if why and (draft.chunks, draft.body) != (damaged.chunks, damaged.body):
-            raise Refused("locked", f"{why} {_RESTORE_BESIDE}")
+        reason = why_locked(damaged_version, self.coordinator.wall_ms(), bypass=False)
+        if reason and (draft.chunks, draft.body) != (damaged_version.chunks, damaged_version.body):
+            raise Refused("locked", f"{reason} {_RESTORE_BESIDE}")
 
     def _parts_of(self, key: str) -> ImportParts:
         return ImportParts(self.coordinator, self.bucket, key, self._options)
 
-    async def find_upload(self, wanted: UploadWanted) -> SegmentUpload:
+    async def find_upload(self, request: UploadWanted) -> SegmentUpload:
         """Start or resume the multipart upload for a large file's segments."""
-        parts = self._parts_of(wanted.key)
-        return SegmentUpload(*await parts.resume(wanted.content_name, checks_quota=False))
+        parts = self._parts_of(request.key)
+        return SegmentUpload(*await parts.resume(request.content_name, checks_quota=False))
 
-    async def store_segment(self, wanted: SegmentToStore, body: ByteSource) -> None:
-        key = part_key(wanted.key, wanted.upload_id, wanted.number)
+    async def store_segment(self, request: SegmentToStore, body: ByteSource) -> None:
+        key = part_key(request.key, request.upload_id, request.number)
         body = BodySection(body, SEGMENT_BYTES)
         upload = Upload(body=body, in_chunks=True, is_plain=True, is_counted=True)
         await self.coordinator.put(self.bucket.name, key, upload, options=self._options)
 
 
 def _plan_repair(
-    saved: SavedRecord, held: Record, unreadable: list[int]
+    saved: SavedRecord, existing: Record, unreadable_indexes: list[int]
 ) -> tuple[dict[int, Version], Context]:
     """Return the versions to rewrite, by index in `saved`, and the causal context to use.
 
     Raise `Refused` if the write would also replace a sibling that the backup lacks.
     """
-    others = list(held.siblings())
-    matched = dict[int, Version]()
-    for number, version in enumerate(saved.versions):
-        if same := [each for each in others if is_same_version(version, describe_version(each))]:
-            matched[number] = same[0]
-            others.remove(same[0])
-    if not others:
-        return matched, held.context
+    other_siblings = list(existing.siblings())
+    matches = dict[int, Version]()
+    for index, version in enumerate(saved.versions):
+        if candidates := [
+            v for v in other_siblings if is_same_version(version, describe_version(v))
+        ]:
+            matches[index] = candidates[0]
+            other_siblings.remove(candidates[0])
+    if not other_siblings:
+        return matches, existing.context
     context: Context = {}
-    for number in filter(matched.__contains__, unreadable):
-        context = join_contexts(context, {matched[number].actor: matched[number].counter})
-    if any(each.counter <= context.get(each.actor, 0) for each in others):
+    for index in filter(matches.__contains__, unreadable_indexes):
+        context = join_contexts(context, {matches[index].actor: matches[index].counter})
+    if any(sibling.counter <= context.get(sibling.actor, 0) for sibling in other_siblings):
         raise Refused("siblings", f"Repairing the file would replace a sibling. {_RESTORE_BESIDE}")
-    return {n: v for n, v in matched.items() if v.counter <= context.get(v.actor, 0)}, context
+    return {n: v for n, v in matches.items() if v.counter <= context.get(v.actor, 0)}, context
 
 
 def _is_large(version: SavedVersion) -> bool:

@@ -41,6 +41,6 @@ class LastBackupApi:
 
 def backup_readings(coordinator: Coordinator) -> Iterator[Gauge]:
     """Yield the metrics of the last backup. They have no samples until a backup has completed."""
-    last = read_last_backup(coordinator.buckets.table.get(LAST_BACKUP))
-    yield Gauge("backup_age_seconds", {(): last.age_s(coordinator.wall_ms())} if last else {})
-    yield Gauge("backup_pruning_blocked", {(): int(last.pruning_blocked)} if last else {})
+    backup = read_last_backup(coordinator.buckets.table.get(LAST_BACKUP))
+    yield Gauge("backup_age_seconds", {(): backup.age_s(coordinator.wall_ms())} if backup else {})
+    yield Gauge("backup_pruning_blocked", {(): int(backup.pruning_blocked)} if backup else {})

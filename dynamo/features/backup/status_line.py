@@ -11,11 +11,11 @@ CLOCK_SKEW_S = 600
 """Clocks that differ by more than this are reported."""
 
 
-def describe_last_backup(last: Mapping[str, Any] | None) -> str:
-    """Return the line for the field `last_backup` of `/v1/cluster`."""
-    if last is None:
+def describe_last_backup(backup: Mapping[str, Any] | None) -> str:
+    """Return the line for the field `backup` of `/v1/cluster`."""
+    if backup is None:
         return "Last backup: none recorded."
-    if last["age_s"] < -CLOCK_SKEW_S:
-        return f"Last backup: dated {last['time']}, which is in the future. Check the clocks."
-    blocked = " That run could not prune: see `dynamo backup prune`." * last["pruning_blocked"]
-    return f"Last backup: {format_time(max(last['age_s'], 0))} ago.{blocked}"
+    if backup["age_s"] < -CLOCK_SKEW_S:
+        return f"Last backup: dated {backup['time']}, which is in the future. Check the clocks."
+    prune_note = " That run could not prune: see `dynamo backup prune`." * backup["pruning_blocked"]
+    return f"Last backup: {format_time(max(backup['age_s'], 0))} ago.{prune_note}"

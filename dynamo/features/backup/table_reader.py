@@ -41,23 +41,23 @@ class TableExport:
 
 
 async def read_table(
-    table: BucketTable, clock: IReactorTime, wanted: CatalogWanted | None
+    table: BucketTable, clock: IReactorTime, request: CatalogWanted | None
 ) -> TableExport:
-    """Read all states. If `wanted` is given, many tombstones are put into segments.
+    """Read all states. If `request` is given, many tombstones are put into segments.
 
     Raises `NotReady` if it discovers corruption, so that the retry gets the state from a peer.
     """
     reader = _SnapshotReader(table, table.engine.snapshot(), dict(table.unstored), clock)
-    damaged = set(table.damaged)
+    damaged_before = set(table.damaged)
     try:
-        if wanted is not None and table.is_indexed and reader.has_many_tombstones():
-            export = await reader.read_segmented(wanted.known)
+        if request is not None and table.is_indexed and reader.has_many_tombstones():
+            export = await reader.read_segmented(request.known)
         else:
             export = TableExport(await reader.read_states(table.scan(reader.view)))
     except Corrupt as error:
         table.drop_index(error)
         raise NotReady(_DAMAGED) from error
-    if not table.damaged <= damaged:
+    if not table.damaged <= damaged_before:
         raise NotReady(_DAMAGED)
     return export
 
@@ -72,12 +72,12 @@ class _SnapshotReader:
     def has_many_tombstones(self) -> bool:
         return index.BY_DAY.read_sum(self.view).items > SEGMENT_STATES_MAX
 
-    async def read_segmented(self, known: Container[int] | None) -> TableExport:
+    async def read_segmented(self, known_digests: Container[int] | None) -> TableExport:
         segments = []
         budget = RESPONSE_STATES_MAX
         for prefix, total in index.BY_DAY.cover(self.view, SEGMENT_STATES_MAX):
             content = b""
-            if known is not None and total.digest not in known and budget > 0:
+            if known_digests is not None and total.digest not in known_digests and budget > 0:
                 budget -= total.items
                 states = self._look_up(index.list_by_day(self.view, prefix))
                 if len(states) != total.items:  # Later backups would reuse the segment.
@@ -86,16 +86,16 @@ class _SnapshotReader:
                 content = msgspec.msgpack.encode(read_permissions(states, self.table))
                 await self._yield()
             segments.append(RevocationSegment(total.digest, content))
-        resident = self._look_up(index.list_resident(self.view))
-        return TableExport(await self.read_states(resident), tuple(segments))
+        resident_states = self._look_up(index.list_resident(self.view))
+        return TableExport(await self.read_states(resident_states), tuple(segments))
 
-    async def read_states(self, stored: Iterable[Bucket]) -> list[Bucket]:
+    async def read_states(self, stored_states: Iterable[Bucket]) -> list[Bucket]:
         """Return these states and those that are in effect without being stored."""
         states = {}
-        remaining = iter(stored)
-        while step := list(islice(remaining, STEP_STATES)):
-            states.update({state.name: state for state in step})
-            if len(step) == STEP_STATES:
+        state_iterator = iter(stored_states)
+        while batch := list(islice(state_iterator, STEP_STATES)):
+            states.update({state.name: state for state in batch})
+            if len(batch) == STEP_STATES:
                 await self._yield()
         for name, state in self.unstored.items():
             states[name] = state.merge(states.get(name, state))

@@ -78,19 +78,19 @@ class _SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
 
     def documents(self, properties: BucketProperties) -> dict[str, str]:
         """Return the changed configuration entries by name, or raise `BadRequest`."""
-        texts = {}
+        documents = {}
         if self.versioning is not UNSET:
-            texts[VERSIONING] = _versioning_text(self.versioning, properties)
+            documents[VERSIONING] = _versioning_text(self.versioning, properties)
         if self.old_versions is not UNSET or self.expiry is not UNSET:
-            texts |= change_rules(properties, self.old_versions, self.expiry)
+            documents |= change_rules(properties, self.old_versions, self.expiry)
         if self.cors is not UNSET:
-            texts[cors.CORS] = _cors_text(self.cors) if self.cors else ""
+            documents[cors.CORS] = _cors_text(self.cors) if self.cors else ""
         if self.encryption is not UNSET:
-            texts[ENCRYPTION] = "AES256" if self.encryption else ""
+            documents[ENCRYPTION] = "AES256" if self.encryption else ""
         if self.website is not UNSET:
-            texts[WEBSITE] = _site_text(self.website, properties) if self.website else ""
+            documents[WEBSITE] = _site_text(self.website, properties) if self.website else ""
         # Unchanged entries must keep their timestamps, which `latest_null` relies on.
-        return {name: text for name, text in texts.items() if text != properties.document(name)}
+        return {name: text for name, text in documents.items() if text != properties.document(name)}
 
 
 class _Settings(msgspec.Struct):
@@ -125,13 +125,13 @@ class SettingsApi:
     async def get_settings(self, request: Request, bucket: str) -> Answer:
         """Get a bucket's versioning, expiry, CORS, encryption and website settings."""
         read_query(request, NO_PARAMETERS)
-        found = await self.coordinator.find_bucket(bucket_name(bucket))
+        bucket_state = await self.coordinator.find_bucket(bucket_name(bucket))
         for name, action in _ACTIONS.items():
             if name in ("versioning", "website"):  # These two need no extra permission.
-                permissions_of(request).reject_denied(f"Get{action}", found.name)
+                permissions_of(request).reject_denied(f"Get{action}", bucket_state.name)
             else:
-                permissions_of(request).require(f"Get{action}", found.name)
-        return json_answer(_settings_json(found))
+                permissions_of(request).require(f"Get{action}", bucket_state.name)
+        return json_answer(_settings_json(bucket_state))
 
     @app.route("/v1/buckets/<bucket>/settings", methods=["PUT"])
     @describe(
@@ -147,17 +147,19 @@ class SettingsApi:
         name = bucket_name(bucket)
         changes = await read_json(request, _SettingsChange, DOCUMENTS_BYTES_MAX)
         await self.coordinator.find_bucket(name)
-        named = [setting for setting in _ACTIONS if getattr(changes, setting) is not UNSET]
-        for setting in named or _ACTIONS:
+        sent_settings = [setting for setting in _ACTIONS if getattr(changes, setting) is not UNSET]
+        for setting in sent_settings or _ACTIONS:
             permissions_of(request).require(f"Put{_ACTIONS[setting]}", name)
-        changed = await self.coordinator.change_documents(
+        updated_bucket = await self.coordinator.change_documents(
             name,
             changes.documents,
             attempt=read_attempt(request),
             client_left=request.has_client_left,
         )
-        settings = _settings_json(changed)
-        return json_answer(_Settings(**{each: getattr(settings, each) for each in named}))
+        settings = _settings_json(updated_bucket)
+        return json_answer(
+            _Settings(**{field: getattr(settings, field) for field in sent_settings})
+        )
 
 
 def _settings_json(bucket: Bucket) -> _Settings:
@@ -178,8 +180,8 @@ def _settings_json(bucket: Bucket) -> _Settings:
     )
 
 
-def _versioning_text(wanted: str, properties: BucketProperties) -> str:
-    if wanted == "on":
+def _versioning_text(mode: str, properties: BucketProperties) -> str:
+    if mode == "on":
         if properties.conflicts != "latest":
             raise _bad(
                 "Versioning requires last-write-wins, but this bucket keeps siblings. First run "
@@ -195,8 +197,8 @@ def _versioning_text(wanted: str, properties: BucketProperties) -> str:
 
 def _site_text(pages: _NewSite, properties: BucketProperties) -> str:
     check_pages(pages.index, pages.error)
-    before = decode_site(properties.document(WEBSITE)) or Website()
-    return encode_site(Website(pages.index, pages.error, before.rules))
+    current_site = decode_site(properties.document(WEBSITE)) or Website()
+    return encode_site(Website(pages.index, pages.error, current_site.rules))
 
 
 def _cors_text(rules: Sequence[CorsRule]) -> str:

@@ -35,21 +35,21 @@ class Quotas:
         self, files: CurrentFiles, bucket: Bucket, key: str, size: int, attempt: Attempt | None
     ) -> None:
         """Raise `BucketFull` if a write would exceed the quota, net of the file it replaces."""
-        too_many = await excess(self.totals, bucket, size)
-        if too_many <= 0:
+        excess_size = await excess(self.totals, bucket, size)
+        if excess_size <= 0:
             return
-        there = (await files.get(bucket.name, key, options=RequestOptions())).record
-        if attempt is not None and there.has_write(attempt.write):
+        record = (await files.get(bucket.name, key, options=RequestOptions())).record
+        if attempt is not None and record.has_write(attempt.write):
             return  # An earlier attempt stored the file, so it is already counted.
-        replaced = () if keeps_versions(bucket.properties, key) else there.siblings()
-        if too_many > sum(version.size for version in replaced):
+        replaced_versions = () if keeps_versions(bucket.properties, key) else record.siblings()
+        if excess_size > sum(version.size for version in replaced_versions):
             raise BucketFull(bucket.name, bucket.properties.max_bytes or 0)
 
 
-async def excess(totals: BucketTotals, bucket: Bucket, more: int) -> int:
-    """Return how far `more` bytes would put a bucket over its quota: 0 or less if they fit."""
-    most = bucket.properties.max_bytes
-    if most is None:
+async def excess(totals: BucketTotals, bucket: Bucket, added_bytes: int) -> int:
+    """Return how far `added_bytes` would put a bucket over its quota: 0 or less if they fit."""
+    max_bytes = bucket.properties.max_bytes
+    if max_bytes is None:
         return 0
     total = (await totals.of([bucket])).get(bucket.name)
-    return more - most + (0 if total is None else total.bytes)
+    return added_bytes - max_bytes + (0 if total is None else total.bytes)

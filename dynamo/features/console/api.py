@@ -66,7 +66,7 @@ class _Greeting(msgspec.Struct, kw_only=True):
 _HTML = "text/html"
 _VARIES = (b"Vary", b"Accept")
 _TO_CONSOLE = Returned(None, "The console is at `/`.", {"Location": str})
-_FILES = {kind.decode().partition(";")[0]: str for kind in TYPES.values()}
+_FILES = {content_type.decode().partition(";")[0]: str for content_type in TYPES.values()}
 
 
 @attrs.define(eq=False)
@@ -116,8 +116,8 @@ class ConsoleApi:
         return self._greet(request)
 
     def _greet(self, request: Request) -> Answer:
-        is_stranger = request.access.kind == "nobody"
-        content = _Greeting() if is_stranger else _Greeting(node=self.name, cluster=self.cluster)
+        is_anonymous = request.access.kind == "nobody"
+        content = _Greeting() if is_anonymous else _Greeting(node=self.name, cluster=self.cluster)
         return json_answer(content, headers=[_VARIES])
 
     @app.route("/console", methods=["GET"])
@@ -145,12 +145,12 @@ class ConsoleApi:
 
     def _unless_known(self, request: Request, file: str) -> Answer:
         """Return a file, or status 304 if the browser has it already."""
-        is_packed = "gzip" in (request.header(b"accept-encoding") or "")
-        answer = _packed(file) if is_packed else load_files()[file]
-        etag = dict(answer.headers)[b"ETag"].decode()
+        accepts_gzip = "gzip" in (request.header(b"accept-encoding") or "")
+        response = _packed(file) if accepts_gzip else load_files()[file]
+        etag = dict(response.headers)[b"ETag"].decode()
         if not is_known(request, etag):
-            return answer
-        return Answer(304, [h for h in answer.headers if h[0] != b"Content-Type"])
+            return response
+        return Answer(304, [h for h in response.headers if h[0] != b"Content-Type"])
 
 
 def _to_console(request: Request) -> Answer:
@@ -199,7 +199,7 @@ def _answer(name: str, content: bytes) -> Answer:
 @cache
 def _packed(file: str) -> Answer:
     """Return a file's gzip response, with its own ETag. Lazy, as few nodes serve the console."""
-    answer = load_files()[file]
-    headers = [(n, v[:-1] + b'-gzip"' if n == b"ETag" else v) for n, v in answer.headers]
-    body = gzip.compress(answer.body, mtime=0)
-    return Answer(answer.status, [*headers, (b"Content-Encoding", b"gzip")], body)
+    response = load_files()[file]
+    headers = [(n, v[:-1] + b'-gzip"' if n == b"ETag" else v) for n, v in response.headers]
+    body = gzip.compress(response.body, mtime=0)
+    return Answer(response.status, [*headers, (b"Content-Encoding", b"gzip")], body)

@@ -31,52 +31,59 @@ def join_scripts(sources: Mapping[str, str]) -> dict[str, str]:
 
     Raise `ValueError` for a module that cannot be joined.
     """
-    first = _imported_by(FIRST, sources)
-    joined = {FIRST: _REGISTRY + _join(FIRST, first, sources)}
-    for page in {name for text in sources.values() for name in _LATER.findall(text)}:
-        more = [name for name in _imported_by(page, sources) if name not in first]
-        joined[page] = _USE_REGISTRY + _join(page, more, sources)
-    return joined
+    entry_modules = _imported_by(FIRST, sources)
+    bundles = {FIRST: _REGISTRY + _join(FIRST, entry_modules, sources)}
+    for page in {name for source in sources.values() for name in _LATER.findall(source)}:
+        page_modules = [name for name in _imported_by(page, sources) if name not in entry_modules]
+        bundles[page] = _USE_REGISTRY + _join(page, page_modules, sources)
+    return bundles
 
 
 def _imported_by(name: str, sources: Mapping[str, str]) -> list[str]:
     """Return a module and all that it imports, directly or not."""
-    found: list[str] = []
+    modules: list[str] = []
 
-    def visit(way: tuple[str, ...]) -> None:
-        if way[-1] not in sources or way[-1] in way[:-1]:
-            raise ValueError(f"A module is missing, or these form a circle: {' > '.join(way)}.")
-        if way[-1] not in found:
-            for *_, other in _IMPORT.findall(sources[way[-1]]):
-                visit((*way, other))
-            found.append(way[-1])
+    def visit(import_chain: tuple[str, ...]) -> None:
+        if import_chain[-1] not in sources or import_chain[-1] in import_chain[:-1]:
+            raise ValueError(
+                f"A module is missing, or these form a circle: {' > '.join(import_chain)}."
+            )
+        if import_chain[-1] not in modules:
+            for *_, dependency in _IMPORT.findall(sources[import_chain[-1]]):
+                visit((*import_chain, dependency))
+            modules.append(import_chain[-1])
 
     visit((name,))
-    return found
+    return modules
 
 
 def _join(main: str, names: list[str], sources: Mapping[str, str]) -> str:
     """Return a script that defines these modules, runs `main`, and exports what `main` exports."""
-    exported = ", ".join(_exports(sources[main]))
-    run = f"export const {{{exported}}} = $need({json.dumps(main)});\n"
-    return "".join(_define(name, sources[name]) for name in names) + run
+    export_list = ", ".join(_exports(sources[main]))
+    run_statement = f"export const {{{export_list}}} = $need({json.dumps(main)});\n"
+    return "".join(_define(name, sources[name]) for name in names) + run_statement
 
 
-def _exports(text: str) -> dict[str, str]:
+def _exports(source: str) -> dict[str, str]:
     """Map a module's exported names to their local names."""
-    found = {name: name for _, name in _DECLARED.findall(text)}
-    for listed in _LISTED.findall(text):
-        found |= {words[-1]: words[0] for words in map(str.split, listed.split(","))}
-    return found
+    exports = {name: name for _, name in _DECLARED.findall(source)}
+    for export_list in _LISTED.findall(source):
+        exports |= {words[-1]: words[0] for words in map(str.split, export_list.split(","))}
+    return exports
 
 
-def _define(name: str, text: str) -> str:
-    def need(match: re.Match[str]) -> str:
+def _define(name: str, source: str) -> str:
+    def rewrite_import(match: re.Match[str]) -> str:
         names = match[2] or "{" + match[1].replace(" as ", ": ") + "}"
         return f"const {names} = $need({json.dumps(match[3])});"
 
-    body = _LISTED.sub("", _DECLARED.sub(r"\1", _IMPORT.sub(need, text)))
-    if (other := _OTHER.search(body)) is not None:
-        raise ValueError(f"{name} has a form of import or export that is not known: {other[0]}")
-    exported = ", ".join(a if a == b else f"{a}: {b}" for a, b in _exports(text).items())
-    return f"$define({json.dumps(name)}, () => {{\n{body}\nreturn {{{exported}}};\n}});\n"
+    body = _LISTED.sub("", _DECLARED.sub(r"\1", _IMPORT.sub(rewrite_import, source)))
+    if (unsupported := _OTHER.search(body)) is not None:
+        raise ValueError(
+            f"{name} has a form of import or export that is not known: {unsupported[0]}"
+        )
+    export_list = ", ".join(
+        public if public == local else f"{public}: {local}"
+        for public, local in _exports(source).items()
+    )
+    return f"$define({json.dumps(name)}, () => {{\n{body}\nreturn {{{export_list}}};\n}});\n"

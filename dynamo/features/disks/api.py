@@ -44,12 +44,12 @@ class DisksApi:
     )
     async def change_disks(self, request: Request) -> Answer:
         """Add, replace or remove a disk of this node. `/v1/cluster` shows the progress."""
-        asked = await read_json(request, DiskChange)
+        change = await read_json(request, DiskChange)
         require_client(request.has_client_left)
-        plan = await self.service.change(asked)
-        if not (asked.dry_run or plan.restarts):
+        plan = await self.service.change(change)
+        if not (change.dry_run or plan.restarts):
             await self.service.wait_until_published()
-        return json_answer(plan, 200 if asked.dry_run else 202)
+        return json_answer(plan, 200 if change.dry_run else 202)
 
     @app.route("/v1/disks/salvage", methods=["POST"])
     @describe(

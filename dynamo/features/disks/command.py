@@ -52,14 +52,17 @@ def command() -> None:
 @with_cluster
 def list_all(session: Session) -> None:
     """List all disks with their state, capacity and free space."""
-    answer = session.client().cluster()
+    response = session.client().cluster()
     if session.as_json:
-        session.print_answer(answer)
+        session.print_answer(response)
         return
-    members = answer.json()["members"]
+    members = response.json()["members"]
     print_disks(list_disks(members))
-    if plain := [member["name"] for member in members if not member.get("disks")]:
-        print_text(f"No disks are listed for {names(plain)}. `dynamo status` shows their capacity.")
+    if diskless_nodes := [member["name"] for member in members if not member.get("disks")]:
+        print_text(
+            f"No disks are listed for {names(diskless_nodes)}. "
+            "`dynamo status` shows their capacity."
+        )
 
 
 @command.command("add")
@@ -128,20 +131,20 @@ def salvage(session: Session, name: str, folder: str) -> None:
 def _change(session: Session, change: Json, yes: bool) -> None:
     """Show the plan for a disk change, ask for confirmation if it is disruptive, and apply it."""
     client = _client_of(session, change["node"])
-    answer = _send(client, {**change, "dry_run": True})
-    plan = answer.json()
+    response = _send(client, {**change, "dry_run": True})
+    plan = response.json()
     click.echo("\n".join(map(printable, describe_plan(change, plan))), err=True)
     if change["dry_run"]:
-        session.print_or_say(answer, "Nothing was changed.")
+        session.print_or_say(response, "Nothing was changed.")
         return
     if plan["removed"] or plan["restarts"] or _is_shrinking(plan):
         confirm("Continue?", yes)
-    text = "The change has begun. `dynamo wait` ends when the data has moved."
+    message = "The change has begun. `dynamo wait` ends when the data has moved."
     if plan["removed"] and not plan["is_lost"]:
-        text += " Keep the old disk mounted until it disappears from `dynamo disk list`."
-    answer = _send(client, change)
-    _wait_until_shown(session, change["node"], answer.json())
-    session.print_or_say(answer, text)
+        message += " Keep the old disk mounted until it disappears from `dynamo disk list`."
+    response = _send(client, change)
+    _wait_until_shown(session, change["node"], response.json())
+    session.print_or_say(response, message)
 
 
 def _wait_until_shown(session: Session, node: str, plan: Json) -> None:
@@ -150,11 +153,17 @@ def _wait_until_shown(session: Session, node: str, plan: Json) -> None:
     deadline = session.timing.now() + SHOWN_S
     while session.timing.now() < deadline:
         with suppress(Failure):
-            members = [each for each in client.cluster().json()["members"] if each["name"] == node]
-            staying = {
+            members = [
+                member for member in client.cluster().json()["members"] if member["name"] == node
+            ]
+            remaining_disks = {
                 disk["name"] for _, disk in list_disks(members) if disk["state"] != "leaving"
             }
-            if staying and plan["removed"] not in staying and plan["added"] in (None, *staying):
+            if (
+                remaining_disks
+                and plan["removed"] not in remaining_disks
+                and plan["added"] in (None, *remaining_disks)
+            ):
                 return
         session.timing.sleep(POLL_S)
     raise Failure(
@@ -166,34 +175,36 @@ def _wait_until_shown(session: Session, node: str, plan: Json) -> None:
 def _client_of(session: Session, name: str) -> NodeClient:
     members = {member["name"]: member for member in session.client().cluster().json()["members"]}
     if name not in members:
-        known = names(list(members))
-        raise Failure(f"There is no node {printable(name)}. The members are {known}.", NOT_THERE)
+        member_names = names(list(members))
+        raise Failure(
+            f"There is no node {printable(name)}. The members are {member_names}.", NOT_THERE
+        )
     if members[name]["liveness"] in ("dead", "left"):
         raise Failure(f"{printable(name)} is down. Start it first; it can run with failed disks.")
     return session.client_of(members[name]["api"])
 
 
 def _send(client: NodeClient, change: Json) -> NodeAnswer:
-    answer = client.ask(
+    response = client.ask(
         "POST", "/v1/disks", body=change, repeat=change["dry_run"], accept=(404, 409)
     )
-    if answer.status == 404:
+    if response.status == 404:
         raise Failure(f"{printable(change['node'])} runs a release without disks. Upgrade it.")
-    if answer.status == 409:
-        failure = client.failure(answer)
-        text = re.sub(r'send \{"(\w+)": true\}', _as_option, failure.message)
-        raise failure if text == failure.message else Failure(text, failure.exit_code)
-    return answer
+    if response.status == 409:
+        failure = client.failure(response)
+        message = re.sub(r'send \{"(\w+)": true\}', _as_option, failure.message)
+        raise failure if message == failure.message else Failure(message, failure.exit_code)
+    return response
 
 
-def _as_option(found: re.Match[str]) -> str:
-    return f"use --{found[1].replace('_', '-')}"
+def _as_option(match: re.Match[str]) -> str:
+    return f"use --{match[1].replace('_', '-')}"
 
 
 def _is_shrinking(plan: Json) -> bool:
-    before = plan["room_before"]
-    after = plan["room_after"]
-    return None not in (before, after) and after < 0.99 * before
+    old_capacity = plan["room_before"]
+    new_capacity = plan["room_after"]
+    return None not in (old_capacity, new_capacity) and new_capacity < 0.99 * old_capacity
 
 
 def describe_plan(change: Json, plan: Json) -> Iterator[str]:
@@ -203,21 +214,24 @@ def describe_plan(change: Json, plan: Json) -> Iterator[str]:
     if plan["added"]:
         yield f"{change['add']} is weighted by its size of {size(plan['size'])}."
     if plan["is_lost"]:
-        rest = plan["loss"] or "Its data is rebuilt from other nodes."
-        yield f"The old disk {change['remove']} is removed without draining. {rest}"
+        consequence = plan["loss"] or "Its data is rebuilt from other nodes."
+        yield f"The old disk {change['remove']} is removed without draining. {consequence}"
     elif plan["removed"]:
         yield f"{change['remove']} hands over its data."
     if plan["moved"]:
         yield f"About {size(plan['moved'])} will move."
-    before = plan["room_before"]
-    after = plan["room_after"]
-    used = size(plan["used"])
+    old_capacity = plan["room_before"]
+    new_capacity = plan["room_after"]
+    used_size = size(plan["used"])
     if _is_shrinking(plan):
-        yield f"Usable capacity shrinks from {size(before)} to {size(after)}. Files use {used}."
-    elif None not in (before, after) and after > 1.01 * before:
-        yield f"Usable capacity grows from {size(before)} to {size(after)}."
-    elif after is not None:
-        yield f"Usable capacity stays at {size(after)}. {plan['limited_by']} is the limit."
+        yield (
+            f"Usable capacity shrinks from {size(old_capacity)} to {size(new_capacity)}. "
+            f"Files use {used_size}."
+        )
+    elif None not in (old_capacity, new_capacity) and new_capacity > 1.01 * old_capacity:
+        yield f"Usable capacity grows from {size(old_capacity)} to {size(new_capacity)}."
+    elif new_capacity is not None:
+        yield f"Usable capacity stays at {size(new_capacity)}. {plan['limited_by']} is the limit."
     if plan["restarts"]:
         yield (
             f"{change['node']} restarts once for this change. Its clients must use another "

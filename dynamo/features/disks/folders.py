@@ -33,7 +33,7 @@ _NO_DATA = frozenset((LABEL, f"{LABEL}.new", "lost+found"))
 class DiskFolders(Protocol):
     """The file system operations of a disk change, which the simulator replaces."""
 
-    def probe_in_thread(self, folder: str, tell: Callable[[DiskProbe], object]) -> None: ...
+    def probe_in_thread(self, folder: str, on_result: Callable[[DiskProbe], object]) -> None: ...
 
     def write_label(self, folder: str, label: Label) -> None: ...
 
@@ -52,10 +52,10 @@ def look_at(folder: str, *, is_suspect: bool = False) -> DiskProbe:
         names = {name for name in os.listdir(folder) if not is_leftover(name)}
         space = disk_space(folder)
         label = _read_label(Path(folder)) if LABEL in names else None
-        of_chunks = read_label(Path(folder)) if label is None else None
+        chunks_label = read_label(Path(folder)) if label is None else None
         return DiskProbe(
             label=label,
-            member="" if of_chunks is None else of_chunks.node,
+            member="" if chunks_label is None else chunks_label.node,
             has_store="store" in names,
             is_empty=names <= _NO_DATA,
             is_read_only=bool(os.statvfs(folder).f_flag & os.ST_RDONLY),
@@ -71,11 +71,11 @@ def look_at(folder: str, *, is_suspect: bool = False) -> DiskProbe:
 
 
 def probe_in_thread(
-    folder: str, tell: Callable[[DiskProbe], object], *, is_suspect: bool = False
+    folder: str, on_result: Callable[[DiskProbe], object], *, is_suspect: bool = False
 ) -> None:
-    """Probe a directory in a daemon thread, and pass the result to `tell`."""
+    """Probe a directory in a daemon thread, and pass the result to `on_result`."""
     threading.Thread(
-        target=lambda: tell(look_at(folder, is_suspect=is_suspect)), name="disk", daemon=True
+        target=lambda: on_result(look_at(folder, is_suspect=is_suspect)), name="disk", daemon=True
     ).start()
 
 
@@ -88,11 +88,11 @@ def _read_label(folder: Path) -> Label | None:
 def _find_unmounted(folder: Path) -> str:
     with suppress(OSError), open(FSTAB, errors="replace") as lines:
         for fields in (line.partition("#")[0].split() for line in lines):
-            point = fields[1].replace("\\040", " ") if len(fields) > 2 else ""
+            mount_point = fields[1].replace("\\040", " ") if len(fields) > 2 else ""
             # `ismount` does not detect bind mounts within one file system.
-            is_disk = point.startswith("/") and "bind" not in "".join(fields[3:4])
-            if is_disk and folder.is_relative_to(point) and not os.path.ismount(point):
-                return point
+            is_disk = mount_point.startswith("/") and "bind" not in "".join(fields[3:4])
+            if is_disk and folder.is_relative_to(mount_point) and not os.path.ismount(mount_point):
+                return mount_point
     return ""
 
 
@@ -123,16 +123,16 @@ def read_list(data_dir: Path) -> DiskList | None:
 
 def update_list(data_dir: Path, change: Callable[[DiskList | None], DiskList]) -> DiskList:
     """Apply `change` to the stored disk list under a file lock, and return the result."""
-    handle = os.open(data_dir, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    fd = os.open(data_dir, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         with suppress(OSError):  # Some network file systems lock files only.
-            fcntl.flock(handle, fcntl.LOCK_EX)
-        before = read_list(data_dir)
-        if (after := change(before)) != before:
-            _replace(data_dir / LIST, after)
-        return after
+            fcntl.flock(fd, fcntl.LOCK_EX)
+        old_list = read_list(data_dir)
+        if (new_list := change(old_list)) != old_list:
+            _replace(data_dir / LIST, new_list)
+        return new_list
     finally:
-        os.close(handle)
+        os.close(fd)
 
 
 def _replace(file: Path, content: msgspec.Struct) -> None:

@@ -69,8 +69,8 @@ class RetiredDisk:
         for name in (digest.hex()[:2], UNCLAIMED, QUARANTINE):
             path = self.folder / "chunks" / name / digest.hex()
             with suppress(FileNotFoundError):
-                stored = read_device(str(path), stop=CHUNK_BYTES_MAX)
-                return verify(digest, content_of(digest, stored))
+                stored_bytes = read_device(str(path), stop=CHUNK_BYTES_MAX)
+                return verify(digest, content_of(digest, stored_bytes))
         raise MissingChunks((digest,))
 
     def list_files(self) -> Generator[StoredFile | None, None, None]:
@@ -97,8 +97,10 @@ def find_retired(folder: Path) -> list[RetiredDisk]:
     """Find the member directories in `folder`, including quarantined ones. Raises `OSError`."""
     os.listdir(folder)  # Raises a specific error if the directory is unreadable.
     members = [folder, *(member_directory(folder, index) for index in range(1, PROCESSES_MAX))]
-    found = [each for member in members for each in (member, *list_matching(member, f"{KEPT}-*"))]
-    return [RetiredDisk(each) for each in found if is_dir(each / "chunks")]
+    candidates = [
+        path for member in members for path in (member, *list_matching(member, f"{KEPT}-*"))
+    ]
+    return [RetiredDisk(path) for path in candidates if is_dir(path / "chunks")]
 
 
 def _fragment_in(row: bytes, data: bytes) -> StoredFile | None:
@@ -127,7 +129,11 @@ def _list_records(
     with closing(LmdbFile(str(path))) as file:
         for row, data in file.rows(tree, gaps):
             record = record_rows.decode(table, row, data).record
-            bucket_id, head = ranges.origin(row[:BASE_BYTES])
-            key = head + row[BASE_BYTES:]
+            bucket_id, key_prefix = ranges.origin(row[:BASE_BYTES])
+            key = key_prefix + row[BASE_BYTES:]
             copies = [Fragment(key, chunks, 1, 0) for chunks in record.chunk_lists()]
-            yield StoredFile(bucket_id, key, copies, live) if (live := record.siblings()) else None
+            yield (
+                StoredFile(bucket_id, key, copies, siblings)
+                if (siblings := record.siblings())
+                else None
+            )

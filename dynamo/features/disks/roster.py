@@ -56,23 +56,23 @@ log = make_logger()
 
 
 class DiskRoster(Roster):
-    """Decides which processes a multi-disk node runs. `seen` has the disk probes from startup."""
+    """Decides which processes a multi-disk node runs. `probes` has the disk probes from startup."""
 
     patience_s = 15.0  # Short, because a stall is most likely a disk fault.
 
     def __init__(
         self,
         config: Config,
-        listed: DiskList,
-        seen: Mapping[str, DiskProbe],
+        disk_list: DiskList,
+        probes: Mapping[str, DiskProbe],
         reactor: Any,
         in_thread: Run,
     ) -> None:
         super().__init__(config)
         self.required = frozenset((0,))
-        self._listed = listed
-        self._seen = dict(seen)
-        self._is_directory_new = not seen[str(self.node.data_dir)].has_store
+        self._listed = disk_list
+        self._seen = dict(probes)
+        self._is_directory_new = not probes[str(self.node.data_dir)].has_store
         self._reactor = reactor
         self._in_thread = in_thread
         self._polls = LoopingCall(self._poll)
@@ -107,8 +107,8 @@ class DiskRoster(Roster):
         return tuple(disk.with_fault(self._fault(disk)) for disk in self._listed.disks)
 
     def wanted(self) -> set[int]:
-        there = (disk for disk in self._listed.disks if self._is_there(disk))
-        return {0, *(disk.index for disk in there if disk.id not in self._emptied)}
+        available_disks = (disk for disk in self._listed.disks if self._is_there(disk))
+        return {0, *(disk.index for disk in available_disks if disk.id not in self._emptied)}
 
     def entries(self) -> set[int]:
         return self.wanted()
@@ -131,13 +131,17 @@ class DiskRoster(Roster):
         return f"Process {index + 1} for the disk {self.directory(index)}" if index else "Process 1"
 
     def describe_start(self) -> list[str]:
-        named = ", ".join(map(self._name, self._listed.staying))
-        return [f"{self.node.name} stores its data on the disks {named}."] if named else []
+        disk_names = ", ".join(map(self._name, self._listed.staying))
+        return (
+            [f"{self.node.name} stores its data on the disks {disk_names}."] if disk_names else []
+        )
 
     def observe(self, children: Mapping[int, Child]) -> None:
         self._running = set(children)
-        opening = (i for i, child in children.items() if child.has_begun and child.status is None)
-        self._opening = {index: self._opening.get(index, 0) for index in opening}
+        opening_indexes = (
+            i for i, child in children.items() if child.has_begun and child.status is None
+        )
+        self._opening = {index: self._opening.get(index, 0) for index in opening_indexes}
         self._stalled = {
             i: self._stalled.get(i, 0) for i, child in children.items() if child.is_still
         }
@@ -145,12 +149,12 @@ class DiskRoster(Roster):
             if child.left is not None:
                 self._own_faults.pop(index, None)  # Its disk stays listed until it is emptied.
             elif child.status is not None:
-                why = child.status.why_not_ready
-                self._own_faults[index] = _FAULTS.get(why.code, "") if why else ""
+                reason = child.status.why_not_ready
+                self._own_faults[index] = _FAULTS.get(reason.code, "") if reason else ""
         self._first = children[0].status if 0 in children else None
 
-    def note_refusal(self, index: int, why: str) -> None:
-        self._own_faults[index] = f"cannot be opened: {why.rstrip('.')}"
+    def note_refusal(self, index: int, reason: str) -> None:
+        self._own_faults[index] = f"cannot be opened: {reason.rstrip('.')}"
 
     def on_emptied(self, index: int) -> None:
         if (disk := self._find(index)) is not None and disk.state != "stays":
@@ -164,17 +168,17 @@ class DiskRoster(Roster):
 
         A hung or read-only disk keeps its running process until its member has left the ring.
         """
-        seen = self._seen.get(disk.folder, SILENT)
-        is_given_up = disk.state == "lost" or (disk.state == "leaves" and seen.is_read_only)
+        probe = self._seen.get(disk.folder, SILENT)
+        is_given_up = disk.state == "lost" or (disk.state == "leaves" and probe.is_read_only)
         if is_given_up and self._is_out_of_ring(disk) and self._fault(disk):
             return False
         if disk.index in self._running:
-            return seen is SILENT or is_at(disk, seen)
-        return is_at(disk, seen) and not seen.is_read_only
+            return probe is SILENT or is_at(disk, probe)
+        return is_at(disk, probe) and not probe.is_read_only
 
     def _is_out_of_ring(self, disk: ListedDisk) -> bool:
-        first = self._first
-        return first is not None and 0 in first.in_ring and disk.index not in first.in_ring
+        primary = self._first
+        return primary is not None and 0 in primary.in_ring and disk.index not in primary.in_ring
 
     def _fault(self, disk: ListedDisk) -> str:
         if disk.folder and disk.folder not in self._seen:
@@ -190,7 +194,7 @@ class DiskRoster(Roster):
         self._opening = {index: polls + 1 for index, polls in self._opening.items()}
         self._stalled = {index: polls + 1 for index, polls in self._stalled.items()}
         paths = {*map(str, self.node.disks), *(d.folder for d in self._listed.disks if d.folder)}
-        self._seen = {folder: seen for folder, seen in self._seen.items() if folder in paths}
+        self._seen = {folder: probe for folder, probe in self._seen.items() if folder in paths}
         for folder in sorted(paths):
             if folder not in self._unanswered:
                 self._unanswered[folder] = 0
@@ -203,77 +207,81 @@ class DiskRoster(Roster):
                 self._seen[folder] = SILENT
         if not self._is_revising:
             self._is_revising = True
-            gone = [disk for disk in self._listed.disks if self._is_gone(disk)]
-            revise = partial(self._revise, self._listed, dict(self._seen), gone, self._first)
+            removed_disks = [disk for disk in self._listed.disks if self._is_gone(disk)]
+            revise = partial(
+                self._revise, self._listed, dict(self._seen), removed_disks, self._first
+            )
             self._in_thread(revise).addCallbacks(self._revised, self._not_revised)
         self._log_faults()
         self.on_change()
 
-    def _probed(self, folder: str, seen: DiskProbe) -> None:
+    def _probed(self, folder: str, probe: DiskProbe) -> None:
         del self._unanswered[folder]
-        before = self._seen.get(folder)
-        self._seen[folder] = seen
-        if self._polls.running and (before is None or before.label != seen.label):
+        previous_probe = self._seen.get(folder)
+        self._seen[folder] = probe
+        if self._polls.running and (previous_probe is None or previous_probe.label != probe.label):
             self.on_change()
 
     def _is_gone(self, disk: ListedDisk) -> bool:
         """Return True if a removed disk has left the ring and needs no further cleanup."""
-        first = self._first
-        if first is None or 0 not in first.in_ring or (disk.state == "stays" and disk.folder):
+        primary = self._first
+        if primary is None or 0 not in primary.in_ring or (disk.state == "stays" and disk.folder):
             return False
         if not disk.index:
-            return bool(first.ring_disks) and all(each.index for each in first.ring_disks)
-        if disk.index in first.in_ring or disk.index in self._running:
+            return bool(primary.ring_disks) and all(d.index for d in primary.ring_disks)
+        if disk.index in primary.in_ring or disk.index in self._running:
             return False
         is_broken = bool(self._fault(disk)) or not self._is_there(disk)
         return is_broken or disk.id in self._emptied
 
     def _revise(
         self,
-        known: DiskList,
-        seen: Mapping[str, DiskProbe],
-        gone: list[ListedDisk],
-        first: ProcessStatus | None,
+        current_list: DiskList,
+        probes: Mapping[str, DiskProbe],
+        removed_disks: list[ListedDisk],
+        primary: ProcessStatus | None,
     ) -> DiskList:
         """Bring the stored list up to date, and return it. This runs in another thread."""
 
-        def revise(stored: DiskList | None) -> DiskList:
-            listed = stored if stored is not None and stored.disks else known
-            for disk in first.ring_disks if first is not None else ():
-                if all(each.index != disk.index for each in listed.disks):
-                    listed = listed.put(self._recall(disk, listed))
-            return follow_labels(listed.without(gone), self.node.name, seen)
+        def revise(stored_list: DiskList | None) -> DiskList:
+            disk_list = (
+                stored_list if stored_list is not None and stored_list.disks else current_list
+            )
+            for disk in primary.ring_disks if primary is not None else ():
+                if all(d.index != disk.index for d in disk_list.disks):
+                    disk_list = disk_list.put(self._recall(disk, disk_list))
+            return follow_labels(disk_list.without(removed_disks), self.node.name, probes)
 
-        listed = folders.update_list(self.node.data_dir, revise)
-        for disk in gone:
-            if disk.id in self._emptied and all(each.id != disk.id for each in listed.disks):
+        disk_list = folders.update_list(self.node.data_dir, revise)
+        for disk in removed_disks:
+            if disk.id in self._emptied and all(d.id != disk.id for d in disk_list.disks):
                 folders.delete_label(disk.folder)
-        return listed
+        return disk_list
 
-    def _recall(self, disk: HostDisk, listed: DiskList) -> ListedDisk:
+    def _recall(self, disk: HostDisk, disk_list: DiskList) -> ListedDisk:
         """Recreate a list entry from the ring, as after the loss of the disk list."""
-        recalled = ListedDisk(disk.index, disk.size, disk.place)
+        recovered_disk = ListedDisk(disk.index, disk.size, disk.place)
         if disk.index:
-            return recalled
+            return recovered_disk
         # A newly created data directory may be too small to serve as a disk.
-        is_spare = self._is_directory_new and any(each.id for each in listed.staying)
+        is_spare = self._is_directory_new and any(d.id for d in disk_list.staying)
         state: Any = "leaves" if is_spare else "stays"
-        return replace(recalled, folder=str(self.node.data_dir), state=state)
+        return replace(recovered_disk, folder=str(self.node.data_dir), state=state)
 
-    def _revised(self, listed: DiskList) -> None:
+    def _revised(self, disk_list: DiskList) -> None:
         self._is_revising = False
         self._store_fault.succeeded()
-        before, self._listed = self._listed, listed
-        if listed == before or not self._polls.running:
+        old_list, self._listed = self._listed, disk_list
+        if disk_list == old_list or not self._polls.running:
             return
-        for disk in before.disks:
+        for disk in old_list.disks:
             if self._find(disk.index) is None:
                 self._own_faults.pop(disk.index, None)
                 log.info("{disk} has been removed from this node.", disk=self._name(disk))
-        for disk in listed.disks:
-            if all(disk.id != each.id for each in before.disks):
+        for disk in disk_list.disks:
+            if all(disk.id != old_disk.id for old_disk in old_list.disks):
                 self._seen.pop(disk.folder, None)  # The last probe may predate the label.
-        self._emptied &= {disk.id for disk in listed.disks if disk.state != "stays"}
+        self._emptied &= {disk.id for disk in disk_list.disks if disk.state != "stays"}
         self.on_change()
 
     def _not_revised(self, failure: Failure) -> None:
@@ -285,8 +293,8 @@ class DiskRoster(Roster):
         for disk in self._listed.staying:
             if faults[disk.index] != self._logged.get(disk.index, ""):
                 if faults[disk.index]:
-                    text = "The disk {disk} {fault}. This node continues with its other disks."
-                    log.error(text, disk=self._name(disk), fault=faults[disk.index])
+                    template = "The disk {disk} {fault}. This node continues with its other disks."
+                    log.error(template, disk=self._name(disk), fault=faults[disk.index])
                 else:
                     log.info("The disk {disk} is back.", disk=self._name(disk))
         self._logged = faults

@@ -127,58 +127,66 @@ class DiskSalvage:
 
     async def _adopt(self, op: AdoptFragment) -> ChunksReply:
         records = self.kernel.storage.records
-        new = op.fragment
+        fragment = op.fragment
         if self.rebalance.plans.of(op.bucket_id) is None:
             raise NotReady("This node does not know the erasure code of the bucket yet.")
-        row = fragment_rows.row_of(op.bucket_id, new.key, content_id(new.chunks), new.k, new.index)
-        missing = await records.preloader.call(partial(records.missing_chunks, new.own_chunks))
-        job = partial(fragment_rows.put_fragment, row=row, new=new)
-        complete = () if missing else new.as_record().versions
-        await records.submit_versions((op.bucket_id, new.key), complete, [], job)
+        row = fragment_rows.row_of(
+            op.bucket_id, fragment.key, content_id(fragment.chunks), fragment.k, fragment.index
+        )
+        missing_chunks = await records.preloader.call(
+            partial(records.missing_chunks, fragment.own_chunks)
+        )
+        job = partial(fragment_rows.put_fragment, row=row, new=fragment)
+        complete_versions = () if missing_chunks else fragment.as_record().versions
+        await records.submit_versions((op.bucket_id, fragment.key), complete_versions, [], job)
         self.rebalance.look_at(op.bucket_id, row)  # Frees it if the file was deleted meanwhile.
-        return ChunksReply(missing)
+        return ChunksReply(missing_chunks)
 
     async def run(
-        self, asked: SalvageRequest, report: Callable[[SalvageProgress], Awaitable[None]]
+        self, request: SalvageRequest, report: Callable[[SalvageProgress], Awaitable[None]]
     ) -> None:
         """Salvage a folder, and `report` each second. An error of `report` ends the work.
 
         Raises `Refused` and `BadRequest` before the first report.
         """
-        self._check(asked)
+        self._check(request)
         run = _Run(self.kernel, self.rebalance, report)
 
         def stop(_: object) -> None:
             run.is_stopped = True
 
-        ticks = LoopingCall(lambda: Deferred.fromCoroutine(run.report_progress()))
-        ticks.clock = self.kernel.env.reactor
+        report_loop = LoopingCall(lambda: Deferred.fromCoroutine(run.report_progress()))
+        report_loop.clock = self.kernel.env.reactor
         self._is_running = True
         try:
-            disks = await run.find_disks(asked.folder)
-            ticking = ticks.start(REPORT_S).addErrback(stop)
+            disks = await run.find_disks(request.folder)
+            loop_done = report_loop.start(REPORT_S).addErrback(stop)
             await run.salvage(disks)
         finally:
             self._is_running = False
-            if ticks.running:
-                ticks.stop()
-        await ticking
+            if report_loop.running:
+                report_loop.stop()
+        await loop_done
         run.progress.is_done = True
         await run.report_progress()
 
-    def _check(self, asked: SalvageRequest) -> None:
+    def _check(self, request: SalvageRequest) -> None:
         view = self.kernel.cluster.view
-        if not (os.path.isabs(asked.folder) and asked.folder.isprintable()):
+        if not (os.path.isabs(request.folder) and request.folder.isprintable()):
             raise BadRequest("bad_body", "Specify the directory by its absolute path on the node.")
-        if asked.node != (me := host_of(view.name)):
-            raise Refused("other_node", f"This is {me}. Send the request to {asked.node} itself.")
+        if request.node != (local_host := host_of(view.name)):
+            raise Refused(
+                "other_node", f"This is {local_host}. Send the request to {request.node} itself."
+            )
         if not view.joined:
             raise NotReady(view.why_not_joined())
         if not view.protocol.all_support(REDUNDANCY_REPORTS):
-            older = format_names(view.protocol.members_before(REDUNDANCY_REPORTS))
-            raise Refused("older_members", f"A salvage needs this release on {older} too.")
+            older_members = format_names(view.protocol.members_before(REDUNDANCY_REPORTS))
+            raise Refused("older_members", f"A salvage needs this release on {older_members} too.")
         if self._is_running:
-            raise Refused("salvage_running", f"{me} is salvaging a folder. Wait until that ends.")
+            raise Refused(
+                "salvage_running", f"{local_host} is salvaging a folder. Wait until that ends."
+            )
 
 
 @attrs.define(eq=False)
@@ -197,19 +205,19 @@ class _Run:
 
     async def report_progress(self) -> None:
         async with self._reporting:
-            line = msgspec.structs.replace(self.progress)
+            snapshot = msgspec.structs.replace(self.progress)
             self.progress.unlisted_files = []
-            await self.report(line)
+            await self.report(snapshot)
 
     async def find_disks(self, folder: str) -> list[RetiredDisk]:
         try:
             disks = await self._read(partial(find_retired, Path(folder)))
         except OSError as error:
-            why = f"cannot be read ({error.strerror}). Mount it, and let the node's user read it"
-            raise Refused("bad_folder", f"{folder} {why}.") from None
+            reason = f"cannot be read ({error.strerror}). Mount it, and let the node's user read it"
+            raise Refused("bad_folder", f"{folder} {reason}.") from None
         if not disks:
-            why = "is not a disk or data directory. Name the folder that contains `chunks`"
-            raise Refused("bad_folder", f"{folder} {why}.")
+            reason = "is not a disk or data directory. Name the folder that contains `chunks`"
+            raise Refused("bad_folder", f"{folder} {reason}.")
         return disks
 
     async def salvage(self, disks: list[RetiredDisk]) -> None:
@@ -219,10 +227,12 @@ class _Run:
             await self._in_batches(disk.list_files(), partial(self._offer_files, disk))
         for bucket_id in sorted(self.rebalance.plans.watched):
             with suppress(DynamoError):  # This only speeds up the rebuild.
-                await all_results(each.call(FragmentsLost(bucket_id)) for each in self._members())
+                await all_results(
+                    member.call(FragmentsLost(bucket_id)) for member in self._members()
+                )
 
     async def _in_batches(
-        self, items: Iterator[T], work: Callable[[list[T]], Awaitable[None]]
+        self, items: Iterator[T], process: Callable[[list[T]], Awaitable[None]]
     ) -> None:
         while not self.is_stopped:
             batch: list[T] = []
@@ -230,14 +240,14 @@ class _Run:
                 await self._read(partial(batch.extend, islice(items, BATCH)))
             if not batch:
                 return
-            await work(batch)
+            await process(batch)
 
     async def _offer_chunks(self, disk: RetiredDisk, digests: list[bytes]) -> None:
         async def offer(member: Replica) -> None:
             with self._noting_errors():
-                unused = await self._ask(member, ChunksUnused(tuple(digests)))
-                used = [digest for digest in digests if digest not in unused.digests]
-                for digest in await find_unverified(member, used):
+                reply = await self._ask(member, ChunksUnused(tuple(digests)))
+                used_digests = [digest for digest in digests if digest not in reply.digests]
+                for digest in await find_unverified(member, used_digests):
                     with self._noting_errors():
                         await self._send(disk, digest, member)
                         self.progress.chunks += 1
@@ -265,9 +275,9 @@ class _Run:
         is_unknown = any(v.counter > record.context.get(v.actor, 0) for v in file.versions)
         if is_unknown and file.bucket_id not in self.kernel.storage.buckets.gone:
             name = bucket.name if bucket else file.bucket_id.hex()
-            unlisted = UnlistedFile(name, key.partition("\0")[0], version_id_of(key))
+            unlisted_file = UnlistedFile(name, key.partition("\0")[0], version_id_of(key))
             self.progress.unlisted += 1
-            self.progress.unlisted_files.append(unlisted)
+            self.progress.unlisted_files.append(unlisted_file)
         contents = [version.chunks for version in record.siblings() if version.coded]
         return [fragment for fragment in file.fragments if fragment.chunks in contents]
 
@@ -280,36 +290,36 @@ class _Run:
         holders = plan.holders(fragment.key)
         content = content_id(fragment.chunks)
         op = ListFragments(bucket_id, fragment.key)
-        lacking = []
+        candidates = []
         for name, index in holders.items():
             with self._noting_errors():
-                held = (await self._ask(view.replica(name), op)).fragments
-                if (content, fragment.k, fragment.index) in held:
+                stored_fragments = (await self._ask(view.replica(name), op)).fragments
+                if (content, fragment.k, fragment.index) in stored_fragments:
                     return None
-                if (content, plan.k, index) not in held:
-                    lacking.append(name)
-        lacking.sort(key=lambda name: holders[name] != fragment.index)
-        return view.replica(lacking[0]) if lacking else None
+                if (content, plan.k, index) not in stored_fragments:
+                    candidates.append(name)
+        candidates.sort(key=lambda name: holders[name] != fragment.index)
+        return view.replica(candidates[0]) if candidates else None
 
     async def _send_fragment(
         self, disk: RetiredDisk, bucket_id: bytes, fragment: Fragment, holder: Replica
     ) -> None:
         """Send a fragment even if some chunks are lost. Each stripe is rebuilt on its own."""
         upload = self.kernel.coordinator.replicas.write_id(None)
-        sent = []
+        sent_digests = []
         try:
             for digest in fragment.own_chunks:
                 with self._noting_errors((MissingChunks, Corrupt, OSError)):
                     await self._send(disk, digest, holder, upload)
-                    sent.append(digest)
-            if sent or not fragment.own_chunks:
+                    sent_digests.append(digest)
+            if sent_digests or not fragment.own_chunks:
                 reply = await self._ask(holder, AdoptFragment(bucket_id, fragment))
-                if not set(sent).isdisjoint(reply.digests):
+                if not set(sent_digests).isdisjoint(reply.digests):
                     raise NotReady(f"{holder.name} has not kept all chunks that it was sent.")
                 self.progress.fragments += 1
         finally:
             with suppress(DynamoError):  # The pins also expire.
-                await holder.call(ChunksDiscard(tuple(sent), upload))
+                await holder.call(ChunksDiscard(tuple(sent_digests), upload))
 
     async def _send(
         self, disk: RetiredDisk, digest: bytes, member: Replica, upload: bytes = b""
@@ -319,7 +329,7 @@ class _Run:
             await member.write_chunk(digest, data, upload)
 
     async def _read(self, call: Callable[[], T]) -> T:
-        def give_up(*_: object) -> Any:
+        def on_timeout(*_: object) -> Any:
             self.is_stopped = True
             raise NotReady("The disk does not answer.")
 
@@ -327,7 +337,7 @@ class _Run:
         async with self._reading:
             if self.is_stopped:
                 raise NotReady("The salvage was stopped.")
-            result: T = await env.in_thread(call).addTimeout(READ_S, env.reactor, give_up)
+            result: T = await env.in_thread(call).addTimeout(READ_S, env.reactor, on_timeout)
             return result
 
     async def _ask(self, member: Replica, op: PeerRequest[Reply]) -> Reply:
@@ -343,15 +353,15 @@ class _Run:
 
     @contextmanager
     def _noting_errors(
-        self, kinds: tuple[type[Exception], ...] = (DynamoError, OSError)
+        self, error_types: tuple[type[Exception], ...] = (DynamoError, OSError)
     ) -> Iterator[None]:
         try:
             yield
-        except kinds as error:
-            why = str(error)
+        except error_types as error:
+            reason = str(error)
             if isinstance(error, OSError):
-                why = f"{error.filename or 'The disk'} cannot be read: {error.strerror}."
+                reason = f"{error.filename or 'The disk'} cannot be read: {error.strerror}."
             elif isinstance(error, MissingChunks):
-                why = "The folder lacks chunks of a fragment."
-            if len(self.progress.errors) < NAMED_MAX and why not in self.progress.errors:
-                self.progress.errors.append(why)
+                reason = "The folder lacks chunks of a fragment."
+            if len(self.progress.errors) < NAMED_MAX and reason not in self.progress.errors:
+                self.progress.errors.append(reason)

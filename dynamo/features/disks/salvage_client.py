@@ -21,22 +21,22 @@ if TYPE_CHECKING:
 def run_salvage(session: Session, client: NodeClient, node: str, folder: str) -> None:
     """Run a salvage on a node and print the result. Raises `Failure` if it is incomplete."""
     progress: dict[str, Any] = {}
-    unlisted: dict[str, dict[str, str]] = {}
+    unlisted_files: dict[str, dict[str, str]] = {}
 
-    def read(response: StreamedResponse) -> NodeAnswer | None:
+    def read_progress(response: StreamedResponse) -> NodeAnswer | None:
         if response.status != 200:
             return read_all(response)
         with Bar(session.timing) as bar, suppress(OSError, ValueError):
             for line in response.lines():
                 progress.update(json.loads(line))
-                unlisted.update((_name(file), file) for file in progress["unlisted_files"])
+                unlisted_files.update((_name(file), file) for file in progress["unlisted_files"])
                 bar.show(_describe(progress))
         return None
 
     body = json.dumps({"node": node, "folder": folder}).encode()
     headers = {"Content-Type": "application/json", "Content-Length": str(len(body))}
     refusal = client.exchange(
-        "POST", "/v1/disks/salvage", headers, read, lambda: [body], repeat=False
+        "POST", "/v1/disks/salvage", headers, read_progress, lambda: [body], repeat=False
     )
     if refusal is not None:
         if refusal.status == 404:
@@ -45,20 +45,21 @@ def run_salvage(session: Session, client: NodeClient, node: str, folder: str) ->
     if not progress.get("is_done"):
         raise Failure("The salvage was interrupted. Run the command again to finish it.")
     if session.as_json:
-        click.echo(json.dumps({**progress, "unlisted_files": list(unlisted.values())}))
+        click.echo(json.dumps({**progress, "unlisted_files": list(unlisted_files.values())}))
     else:
-        for name in unlisted:
+        for name in unlisted_files:
             click.echo(f"Not salvaged: {printable(name)}")
         click.echo(_describe(progress))
-    for why in progress["errors"]:
-        click.echo(printable(why), err=True)
+    for reason in progress["errors"]:
+        click.echo(printable(reason), err=True)
     if progress["errors"]:
         raise Failure("The salvage is incomplete. Keep the disk, fix what you can, and try again.")
-    if unlisted:
+    if unlisted_files:
         raise Failure(
-            f"The cluster has no record of {format_count(len(unlisted), 'file')} in the folder. "
-            "Such a file was either deleted or replaced, or this disk has its only copy. Restore "
-            "the files that you still need from a backup, and keep the disk until then."
+            f"The cluster has no record of {format_count(len(unlisted_files), 'file')} "
+            "in the folder. Such a file was either deleted or replaced, or this disk has its "
+            "only copy. Restore the files that you still need from a backup, and keep the disk "
+            "until then."
         )
     click.echo("Keep the disk until `dynamo scrub` finds no damaged file.", err=True)
 

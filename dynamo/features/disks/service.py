@@ -148,36 +148,42 @@ class DiskService:
                     not self.kernel.env.disks.listed
                     and self.folders.read_list(self.data_dir) is None
                 ):
-                    self.folders.update_list(self.data_dir, lambda stored: stored or DiskList())
+                    self.folders.update_list(
+                        self.data_dir, lambda stored_list: stored_list or DiskList()
+                    )
                     request_restart(self.data_dir)
 
-    async def change(self, asked: DiskChange) -> DiskPlan:
+    async def change(self, change: DiskChange) -> DiskPlan:
         """Plan a change, and make it unless it is a dry run. Raise `Refused` or `BadRequest`."""
         view = self.kernel.cluster.view
         in_thread = self.kernel.env.in_thread
-        self._check(asked)
+        self._check(change)
         await view.refresh()
-        coded = (self.codes and await self.codes.forecast()) or CodedFilesForecast()
-        load = await in_thread(partial(coded.load, view.ring))
+        forecast = (self.codes and await self.codes.forecast()) or CodedFilesForecast()
+        load = await in_thread(partial(forecast.load, view.ring))
         try:
-            stored = await in_thread(partial(self.folders.read_list, self.data_dir))
-            paths = filter(None, (asked.add, "/", str(self.data_dir)))
-            seen = {path: await self._probe(path) for path in paths}
-            if asked.add is not None:
-                await self._reject_duplicate(asked.add, seen[asked.add], stored or DiskList())
-            pending = _PendingChange(self.kernel, self.data_dir, asked, stored, seen, coded, load)
+            stored_list = await in_thread(partial(self.folders.read_list, self.data_dir))
+            paths = filter(None, (change.add, "/", str(self.data_dir)))
+            probes = {path: await self._probe(path) for path in paths}
+            if change.add is not None:
+                await self._reject_duplicate(
+                    change.add, probes[change.add], stored_list or DiskList()
+                )
+            pending = _PendingChange(
+                self.kernel, self.data_dir, change, stored_list, probes, forecast, load
+            )
             loss = (
                 pending.check_loss(await self.kernel.redundancy.survey())
                 if pending.gives_up
                 else ""
             )
-            made = await in_thread(partial(pending.make_plan, loss))
-            if not asked.dry_run:
+            disk_plan = await in_thread(partial(pending.make_plan, loss))
+            if not change.dry_run:
                 await in_thread(partial(pending.store, self.folders))
         except OSError as error:
-            why = f"{error.filename} cannot be used ({error.strerror}); {remedy(error.errno)}."
-            raise Refused("bad_folder", why) from None
-        return made
+            reason = f"{error.filename} cannot be used ({error.strerror}); {remedy(error.errno)}."
+            raise Refused("bad_folder", reason) from None
+        return disk_plan
 
     async def wait_until_published(self) -> None:
         """Wait a few seconds at most until this node's status shows the stored list of disks."""
@@ -185,47 +191,51 @@ class DiskService:
         view = self.kernel.cluster.view
         for _ in range(POLLS_MAX):
             with suppress(OSError):
-                stored = await env.in_thread(partial(self.folders.read_list, self.data_dir))
-                wanted = [disk.with_fault("") for disk in stored.disks] if stored else []
-                if [replace(disk, fault="") for disk in env.disks.listed] == wanted:
+                stored_list = await env.in_thread(partial(self.folders.read_list, self.data_dir))
+                expected_disks = (
+                    [disk.with_fault("") for disk in stored_list.disks] if stored_list else []
+                )
+                if [replace(disk, fault="") for disk in env.disks.listed] == expected_disks:
                     await view.refresh()
                     return
             await deferLater(env.reactor, POLL_S)
 
-    def _check(self, asked: DiskChange) -> None:
+    def _check(self, change: DiskChange) -> None:
         view = self.kernel.cluster.view
-        if not (asked.add or asked.remove):
+        if not (change.add or change.remove):
             raise BadRequest("bad_body", "Specify a directory to add, a disk to remove, or both.")
-        if asked.add is not None:
-            if not (os.path.isabs(asked.add) and asked.add.isprintable()):
+        if change.add is not None:
+            if not (os.path.isabs(change.add) and change.add.isprintable()):
                 raise BadRequest(
                     "bad_body", "Specify the directory by its absolute path on the node."
                 )
-            asked.add = os.path.normpath(asked.add)
-        if asked.remove and os.path.isabs(asked.remove):
-            asked.remove = os.path.normpath(asked.remove)
-        if asked.size is not None and not (asked.add and SIZE_MIN <= asked.size < 2**62):
-            why = (
+            change.add = os.path.normpath(change.add)
+        if change.remove and os.path.isabs(change.remove):
+            change.remove = os.path.normpath(change.remove)
+        if change.size is not None and not (change.add and SIZE_MIN <= change.size < 2**62):
+            reason = (
                 "A size applies only to an added disk, and must be at least "
                 f"{format_size(SIZE_MIN)}."
             )
-            raise BadRequest("bad_body", why)
-        if asked.node != (me := host_of(view.name)):
-            raise Refused("other_node", f"This is {me}. Send the request to {asked.node} itself.")
+            raise BadRequest("bad_body", reason)
+        if change.node != (local_host := host_of(view.name)):
+            raise Refused(
+                "other_node", f"This is {local_host}. Send the request to {change.node} itself."
+            )
         if sys.platform != "linux":
             raise Refused("needs_linux", "A node with several disks needs Linux.")
         if not view.joined:
             raise NotReady(view.why_not_joined())
         if not view.protocol.all_support(DISK_SIZES):
-            older = format_names(view.protocol.members_before(DISK_SIZES))
+            older_members = format_names(view.protocol.members_before(DISK_SIZES))
             raise Refused(
-                "older_members", f"Disks need this release on all nodes. Upgrade {older}."
+                "older_members", f"Disks need this release on all nodes. Upgrade {older_members}."
             )
 
-    async def _reject_duplicate(self, folder: str, seen: DiskProbe, listed: DiskList) -> None:
+    async def _reject_duplicate(self, folder: str, probe: DiskProbe, disk_list: DiskList) -> None:
         """Raise `Refused` if a directory duplicates the label of a disk mounted elsewhere."""
-        for disk in listed.disks:
-            if not is_at(disk, seen) or disk.folder == folder:
+        for disk in disk_list.disks:
+            if not is_at(disk, probe) or disk.folder == folder:
                 continue
             original = await self._probe(disk.folder)
             if original is SILENT or is_at(disk, original):  # A slow disk is still mounted.
@@ -237,9 +247,9 @@ class DiskService:
 
     def _probe(self, folder: str) -> Deferred[DiskProbe]:
         reactor = self.kernel.env.reactor
-        seen = Deferred[DiskProbe]()
-        self.folders.probe_in_thread(folder, partial(reactor.callFromThread, seen.callback))
-        return seen.addTimeout(ANSWER_S, reactor, lambda *_: SILENT)
+        probe = Deferred[DiskProbe]()
+        self.folders.probe_in_thread(folder, partial(reactor.callFromThread, probe.callback))
+        return probe.addTimeout(ANSWER_S, reactor, lambda *_: SILENT)
 
 
 class _PendingChange:
@@ -249,30 +259,32 @@ class _PendingChange:
         self,
         kernel: Kernel,
         data_dir: Path,
-        asked: DiskChange,
-        stored: DiskList | None,
-        seen: Mapping[str, DiskProbe],
-        coded: CodedFilesForecast,
+        change: DiskChange,
+        stored_list: DiskList | None,
+        probes: Mapping[str, DiskProbe],
+        forecast: CodedFilesForecast,
         load: Mapping[str, float],
     ) -> None:
         view = kernel.cluster.view
         self._data_dir = data_dir
-        self._asked = asked
-        self._stored = stored
-        self._seen = seen
-        self._node = asked.node
+        self._asked = change
+        self._stored = stored_list
+        self._seen = probes
+        self._node = change.node
         self._layout = view.layout
         self._ring = view.ring
         self._faults = {disk.index: disk.fault for disk in kernel.env.disks.listed}
         self._up = {m.name: m for m in view.members() if m.liveness in HERE}
-        self._coded = coded
+        self._coded = forecast
         self._load = load
         self._uses = {name: self._use_of(m) for name, m in self._up.items() if m.disk is not None}
         self._in_ring = [index_of(name) for name in view.layout.members_of(self._node)]
-        self._listed = self._list_processes() if stored is None else stored
-        self._unlabelled = [disk.index for disk in self._listed.disks] if stored is None else []
-        self._old = None if asked.remove is None else self._remove(asked.remove)
-        self._new = None if asked.add is None else self._add(asked.add)
+        self._listed = self._list_processes() if stored_list is None else stored_list
+        self._unlabelled = (
+            [disk.index for disk in self._listed.disks] if stored_list is None else []
+        )
+        self._old = None if change.remove is None else self._remove(change.remove)
+        self._new = None if change.add is None else self._add(change.add)
         if not any(not self._faults.get(disk.index) for disk in self._listed.staying):
             raise Refused(
                 "last_disk",
@@ -284,12 +296,16 @@ class _PendingChange:
 
     def _use_of(self, member: MemberStatus) -> Use:
         assert member.disk is not None
-        replicated = member.bytes - self._coded.coded_bytes(member.name)
-        return plan.estimate_use(member.name, member.disk, replicated, self._load[member.name])
+        replicated_bytes = member.bytes - self._coded.coded_bytes(member.name)
+        return plan.estimate_use(
+            member.name, member.disk, replicated_bytes, self._load[member.name]
+        )
 
-    def _measure(self, listed: DiskList, *file_systems: str) -> DiskList:
-        uses = {index_of(n): use for n, use in self._uses.items() if host_of(n) == self._node}
-        return measure(listed, uses, file_systems or {use.file_system for use in uses.values()})
+    def _measure(self, disk_list: DiskList, *file_systems: str) -> DiskList:
+        usages = {index_of(n): usage for n, usage in self._uses.items() if host_of(n) == self._node}
+        return measure(
+            disk_list, usages, file_systems or {usage.file_system for usage in usages.values()}
+        )
 
     def _list_processes(self) -> DiskList:
         """Build a node's first disk list from its processes' directories."""
@@ -304,38 +320,44 @@ class _PendingChange:
         return self._measure(list_processes(self._data_dir, self._in_ring))
 
     def _remove(self, name: str) -> ListedDisk:
-        old = find_disk(self._listed, self._node, name)
-        is_dead = bool(self._faults.get(old.index)) or self._name(old) not in self._up
-        old = replace(old, state="lost" if is_dead and old.index else "leaves")
-        self._listed = self._listed.put(old)
-        return old
+        old_disk = find_disk(self._listed, self._node, name)
+        is_dead = bool(self._faults.get(old_disk.index)) or self._name(old_disk) not in self._up
+        old_disk = replace(old_disk, state="lost" if is_dead and old_disk.index else "leaves")
+        self._listed = self._listed.put(old_disk)
+        return old_disk
 
     def _add(self, folder: str) -> ListedDisk:
-        seen = self._seen[folder]
-        old = self._old
-        self._listed = listed = follow_labels(self._listed, self._node, {folder: seen})
-        known = next((disk for disk in listed.disks if self._is_in(disk, folder)), None)
-        if known is not None and old is not None:
+        probe = self._seen[folder]
+        old_disk = self._old
+        self._listed = disk_list = follow_labels(self._listed, self._node, {folder: probe})
+        existing = next((disk for disk in disk_list.disks if self._is_in(disk, folder)), None)
+        if existing is not None and old_disk is not None:
             raise Refused(
                 "bad_folder",
                 f"{folder} is a disk of {self._node} already. Mount the new disk, and name an "
                 "empty folder on it.",
             )
-        new = replace(known, state="stays", folder=folder) if known else self._make_disk(folder)
-        if new.index and not new.id:
-            new = replace(new, id=new_id())
-        stored = self._uses[name].stored if (name := self._name(new)) in self._uses else 0
-        self._uses[name] = Use(seen.file_system, seen.free, stored)
-        if known is not None and known.size and name not in self._up:
-            listed = listed.put(new)  # Only its process could tell how much it has stored.
+        added_disk = (
+            replace(existing, state="stays", folder=folder) if existing else self._make_disk(folder)
+        )
+        if added_disk.index and not added_disk.id:
+            added_disk = replace(added_disk, id=new_id())
+        stored_bytes = (
+            self._uses[name].stored if (name := self._name(added_disk)) in self._uses else 0
+        )
+        self._uses[name] = Use(probe.file_system, probe.free, stored_bytes)
+        if existing is not None and existing.size and name not in self._up:
+            disk_list = disk_list.put(
+                added_disk
+            )  # Only its process could tell how much it has stored.
         else:
-            listed = self._measure(listed.put(new), seen.file_system)
-        new = find_disk(listed, self._node, name)
-        new = replace(new, size=self._asked.size or new.size)
-        self._listed = listed.put(new)
-        self._unlabelled.append(new.index)
-        self._faults.pop(new.index, None)
-        return new
+            disk_list = self._measure(disk_list.put(added_disk), probe.file_system)
+        added_disk = find_disk(disk_list, self._node, name)
+        added_disk = replace(added_disk, size=self._asked.size or added_disk.size)
+        self._listed = disk_list.put(added_disk)
+        self._unlabelled.append(added_disk.index)
+        self._faults.pop(added_disk.index, None)
+        return added_disk
 
     def _is_in(self, disk: ListedDisk, folder: str) -> bool:
         if disk.index and disk.index not in self._unlabelled:
@@ -343,83 +365,98 @@ class _PendingChange:
         return disk.folder == folder
 
     def _make_disk(self, folder: str) -> ListedDisk:
-        seen = self._seen[folder]
+        probe = self._seen[folder]
         node = self._node
-        listed = self._listed
+        disk_list = self._listed
         place = None if self._old is None else self._old.place
         if folder == str(self._data_dir):
-            return new_disk(listed, folder, "", (), place)
-        check_new_folder(folder, node, seen)
-        if any(disk.folder == folder for disk in listed.staying):
+            return new_disk(disk_list, folder, "", (), place)
+        check_new_folder(folder, node, probe)
+        if any(disk.folder == folder for disk in disk_list.staying):
             raise Refused(
                 "bad_folder",
                 f"The disk that was at {folder} is missing. Mount it. If it is "
                 f"permanently lost and this is a new one, run `dynamo disk replace {node} "
                 f"{folder}`.",
             )
-        shared = {self._seen[path].file_system: "the system" for path in ("/", str(self._data_dir))}
-        for disk in listed.disks:
+        occupants = {
+            self._seen[path].file_system: "the system" for path in ("/", str(self._data_dir))
+        }
+        for disk in disk_list.disks:
             if self._name(disk) in self._uses and disk.state != "lost":
-                shared[self._uses[self._name(disk)].file_system] = disk.folder
-        if seen.file_system in shared and not self._asked.force:
+                occupants[self._uses[self._name(disk)].file_system] = disk.folder
+        if probe.file_system in occupants and not self._asked.force:
             raise Refused(
                 "shared_file_system",
-                f"{folder} is on the same disk as {shared[seen.file_system]}. "
+                f"{folder} is on the same disk as {occupants[probe.file_system]}. "
                 'Mount its own disk. If they should share a file system, send {"force": true}.',
             )
-        return new_disk(listed, folder, new_id(), self._in_ring, place)
+        return new_disk(disk_list, folder, new_id(), self._in_ring, place)
 
     def make_plan(self, loss: str) -> DiskPlan:
         """Estimate the change's effect. Raise `Refused` if the data would not fit, unless
         forced."""
         ring = self._ring
         members = self._layout.next_members
-        old = self._old
-        new = self._new
-        if not (own := on_host(members, self._node)):
+        old_disk = self._old
+        added_disk = self._new
+        if not (host_members := on_host(members, self._node)):
             raise Refused("change_under_way", f"{self._node} is not in the ring, or is leaving it.")
-        first = RingMember(
+        primary = RingMember(
             self._node,
-            own[0].zone,
-            own[0].weight,
+            host_members[0].zone,
+            host_members[0].weight,
             balances_fragments=self._layout.balances_fragments,
         )
-        wanted = members_with_disks(first, self._listed.disks, own, lambda disk: True)
-        before, after = (
-            ring if each == ring.members else Ring(each, ring.partitions, ring.copies)
-            for each in (members, with_member(members, *wanted))
+        new_members = members_with_disks(
+            primary, self._listed.disks, host_members, lambda disk: True
         )
-        whole = self._find_complete()
-        coded = self._coded
-        plain = plan.estimate_files(ring, whole)
-        used = plain + coded.size
-        room_before, capacity = (
-            plan.find_capacity(each, self._uses, plan.find_shares(each, plain, coded))
-            for each in (before, after)
+        old_ring, new_ring = (
+            ring if member_set == ring.members else Ring(member_set, ring.partitions, ring.copies)
+            for member_set in (members, with_member(members, *new_members))
         )
-        shrinks = capacity is not None and (room_before is None or capacity.size < room_before.size)
-        if capacity is not None and shrinks and capacity.size < used and not self._asked.force:
+        complete_members = self._find_complete()
+        forecast = self._coded
+        replicated_bytes = plan.estimate_files(ring, complete_members)
+        used_bytes = replicated_bytes + forecast.size
+        old_capacity, capacity = (
+            plan.find_capacity(
+                candidate, self._uses, plan.find_shares(candidate, replicated_bytes, forecast)
+            )
+            for candidate in (old_ring, new_ring)
+        )
+        shrinks = capacity is not None and (
+            old_capacity is None or capacity.size < old_capacity.size
+        )
+        if (
+            capacity is not None
+            and shrinks
+            and capacity.size < used_bytes
+            and not self._asked.force
+        ):
             raise Refused(
                 "too_little_room",
-                f"The files take {format_size(used)}, and only "
+                f"The files take {format_size(used_bytes)}, and only "
                 f"{format_size(capacity.size)} would fit. "
                 f'Add a disk to {capacity.limited_by} first, or send {{"force": true}}.',
             )
-        leaving = [d.index for d in (self._stored or DiskList()).disks if d.state == "leaves"]
+        leaving_indexes = [
+            d.index for d in (self._stored or DiskList()).disks if d.state == "leaves"
+        ]
         return DiskPlan(
-            added=None if new is None else self._name(new),
-            removed=None if old is None else self._name(old),
-            size=None if new is None else new.size,
-            used=used,
-            room_before=None if room_before is None else room_before.size,
+            added=None if added_disk is None else self._name(added_disk),
+            removed=None if old_disk is None else self._name(old_disk),
+            size=None if added_disk is None else added_disk.size,
+            used=used_bytes,
+            room_before=None if old_capacity is None else old_capacity.size,
             room_after=None if capacity is None else capacity.size,
             limited_by=None if capacity is None else capacity.limited_by,
-            moved=plan.count_moves(before, after) * plain // ring.partitions
-            + coded.plan_change(before, after, whole).bytes,
+            moved=plan.count_moves(old_ring, new_ring) * replicated_bytes // ring.partitions
+            + forecast.plan_change(old_ring, new_ring, complete_members).bytes,
             is_lost=self.gives_up,
             loss=loss or None,
             restarts=self._stored is None,
-            cancels_removal=new is not None and new.index in leaving,
+            cancels_removal=added_disk is not None and added_disk.index in leaving_indexes,
         )
 
     @property
@@ -442,24 +479,24 @@ class _PendingChange:
 
     def _find_complete(self) -> dict[str, int]:
         """Return the replicated bytes of each member that is healthy and has all its data."""
-        failing = list_faulty({name: member.disks for name, member in self._up.items()})
+        faulty_members = list_faulty({name: member.disks for name, member in self._up.items()})
         return {
-            name: max(use.stored - round(self._load[name]), 0)
-            for name, use in self._uses.items()
-            if name in self._up and self._up[name].refill is None and name not in failing
+            name: max(usage.stored - round(self._load[name]), 0)
+            for name, usage in self._uses.items()
+            if name in self._up and self._up[name].refill is None and name not in faulty_members
         }
 
     def store(self, folders: DiskFolders) -> None:
         """Label the new disks, and store the list."""
 
-        def change(stored: DiskList | None) -> DiskList:
-            if stored != self._stored:
+        def replace_list(stored_list: DiskList | None) -> DiskList:
+            if stored_list != self._stored:
                 raise Refused("disks_changed", "The disks have changed meanwhile. Try again.")
             return self._listed
 
         for disk in self._listed.disks:
             if disk.index and disk.index in self._unlabelled:
                 folders.write_label(disk.folder, disk.label(self._node))
-        folders.update_list(self._data_dir, change)
+        folders.update_list(self._data_dir, replace_list)
         if self._stored is None:
             request_restart(self._data_dir)

@@ -52,11 +52,11 @@ class FoundDisks:
 def find_disks(config: Config) -> FoundDisks:
     """Label the new disks of a node, store the list, and return it. Raise `ConfigError`."""
     try:
-        stored = folders.read_list(config.node.data_dir)
-        if stored is None and not config.node.disks:
+        stored_list = folders.read_list(config.node.data_dir)
+        if stored_list is None and not config.node.disks:
             return FoundDisks(None, {}, ())
         make_private_directory(str(config.node.data_dir))
-        return _Start(config, stored).run()
+        return _Start(config, stored_list).run()
     except OSError as error:
         problem = f"{error.filename} cannot be used ({error.strerror}); {remedy(error.errno)}"
         raise ConfigError("node.disks", problem) from None
@@ -76,50 +76,52 @@ def new_id() -> str:
 
 
 class _Start:
-    def __init__(self, config: Config, stored: DiskList | None) -> None:
+    def __init__(self, config: Config, stored_list: DiskList | None) -> None:
         self._config = config
-        self._stored = stored
+        self._stored = stored_list
         self._node = config.node.name
         self._data_dir = config.node.data_dir
         self._named = [str(folder) for folder in config.node.disks]
         self._processes = list_processes(self._data_dir, (0, *find_used(self._data_dir)))
-        disks = (*(stored.disks if stored else ()), *self._processes.disks)
-        known = [disk.folder for disk in disks if disk.folder]
-        self._seen = _probe_all((*self._named, *known, "/"))
+        disks = (*(stored_list.disks if stored_list else ()), *self._processes.disks)
+        known_folders = [disk.folder for disk in disks if disk.folder]
+        self._seen = _probe_all((*self._named, *known_folders, "/"))
         self._has_store = lexists(self._data_dir / "store")
 
     def run(self) -> FoundDisks:
-        listed = self._stored or DiskList()
-        if not listed.disks:
-            listed = listed.put(*recall_disks(self._node, self._seen).values())
-        listed = follow_labels(listed, self._node, self._seen)
-        is_new = self._stored is None and not listed.disks
+        disk_list = self._stored or DiskList()
+        if not disk_list.disks:
+            disk_list = disk_list.put(*recall_disks(self._node, self._seen).values())
+        disk_list = follow_labels(disk_list, self._node, self._seen)
+        is_new = self._stored is None and not disk_list.disks
         is_first = is_new and not self._has_store
         warnings = []
         if is_new and self._has_store:
-            listed = self._processes  # Their directories hold the existing data.
-            if len(listed.disks) < self._config.node.processes:
-                why = "node.disks is not used until all of node.processes have their directories."
-                return FoundDisks(None, {}, (why,))
-        self._refuse_lost_directory(listed)
+            disk_list = self._processes  # Their directories hold the existing data.
+            if len(disk_list.disks) < self._config.node.processes:
+                warning = (
+                    "node.disks is not used until all of node.processes have their directories."
+                )
+                return FoundDisks(None, {}, (warning,))
+        self._refuse_lost_directory(disk_list)
         for folder in self._named:
-            if all(disk.folder != folder for disk in listed.disks):
+            if all(disk.folder != folder for disk in disk_list.disks):
                 try:
-                    listed = listed.put(self._take(listed, folder, is_first=is_first))
-                except Refused as refused:
+                    disk_list = disk_list.put(self._take(disk_list, folder, is_first=is_first))
+                except Refused as refusal:
                     if is_first:
-                        raise ConfigError("node.disks", str(refused)) from None
-                    warnings.append(f"A folder in node.disks is not used: {refused}")
-        if listed is self._processes:
+                        raise ConfigError("node.disks", str(refusal)) from None
+                    warnings.append(f"A folder in node.disks is not used: {refusal}")
+        if disk_list is self._processes:
             # The list may have been lost, so do not turn the data directory into a disk.
             return FoundDisks(None, {}, tuple(warnings))
-        listed = self._label_new(listed)
-        folders.update_list(self._data_dir, lambda _: listed)
-        return FoundDisks(listed, self._seen, tuple(warnings))
+        disk_list = self._label_new(disk_list)
+        folders.update_list(self._data_dir, lambda _: disk_list)
+        return FoundDisks(disk_list, self._seen, tuple(warnings))
 
-    def _refuse_lost_directory(self, listed: DiskList) -> None:
+    def _refuse_lost_directory(self, disk_list: DiskList) -> None:
         """Fail if the data directory may be unmounted, rather than generate new secrets."""
-        has_files = any(d.folder and self._seen[d.folder].has_store for d in listed.disks)
+        has_files = any(d.folder and self._seen[d.folder].has_store for d in disk_list.disks)
         consent = self._data_dir / CONSENT
         if has_files and not (self._has_store or other_seeds(self._config) or exists(consent)):
             raise ConfigError(
@@ -130,38 +132,43 @@ class _Start:
                 f"{consent}`, and start again",
             )
 
-    def _take(self, listed: DiskList, folder: str, *, is_first: bool) -> ListedDisk:
+    def _take(self, disk_list: DiskList, folder: str, *, is_first: bool) -> ListedDisk:
         """Return a new disk for an entry of `node.disks`. Raises `Refused`."""
-        how = f"`dynamo disk add {self._node} {folder}`"
-        if folder in listed.seen:
-            raise Refused("bad_folder", f"{folder} was a disk before. {how} makes it one again.")
+        add_command = f"`dynamo disk add {self._node} {folder}`"
+        if folder in disk_list.seen:
+            raise Refused(
+                "bad_folder", f"{folder} was a disk before. {add_command} makes it one again."
+            )
         if folder == str(self._data_dir):
-            return new_disk(listed, folder, "", ())
+            return new_disk(disk_list, folder, "", ())
         check_new_folder(folder, self._node, self._seen[folder])
-        system = {self._seen[path].file_system for path in ("/", str(self._data_dir))}
-        mounted = [path for path in self._named if self._seen[path].file_system not in system]
+        system_ids = {self._seen[path].file_system for path in ("/", str(self._data_dir))}
+        mounted_folders = [
+            path for path in self._named if self._seen[path].file_system not in system_ids
+        ]
         # Allow a trial setup in which no directory has its own file system.
-        if folder not in mounted and (mounted or not is_first):
+        if folder not in mounted_folders and (mounted_folders or not is_first):
             raise Refused(
                 "bad_folder",
                 f"{folder} is on the system's disk, so its own disk may not be mounted. Mount it. "
-                f"To use it anyway, remove it from node.disks and run {how} with --force.",
+                f"To use it anyway, remove it from node.disks and run {add_command} with --force.",
             )
-        return new_disk(listed, folder, new_id(), ())
+        return new_disk(disk_list, folder, new_id(), ())
 
-    def _label_new(self, listed: DiskList) -> DiskList:
+    def _label_new(self, disk_list: DiskList) -> DiskList:
         """Measure and label the new disks."""
-        seen = {d.index: self._seen[d.folder] for d in listed.disks if d.folder}
-        new = [disk.index for disk in listed.staying if disk.folder and not disk.size]
-        uses = {
-            i: Use(s.file_system, s.size if s.has_store else s.free, 0) for i, s in seen.items()
+        probes = {d.index: self._seen[d.folder] for d in disk_list.disks if d.folder}
+        new_indexes = [disk.index for disk in disk_list.staying if disk.folder and not disk.size]
+        usages = {
+            index: Use(probe.file_system, probe.size if probe.has_store else probe.free, 0)
+            for index, probe in probes.items()
         }
-        listed = measure(listed, uses, {uses[index].file_system for index in new})
-        for disk in listed.disks:
-            if disk.index and disk.index in new:
+        disk_list = measure(disk_list, usages, {usages[index].file_system for index in new_indexes})
+        for disk in disk_list.disks:
+            if disk.index and disk.index in new_indexes:
                 folders.write_label(disk.folder, disk.label(self._node))
                 self._seen[disk.folder] = folders.look_at(disk.folder)
-        return listed
+        return disk_list
 
 
 def _probe_all(paths: Iterable[str]) -> dict[str, DiskProbe]:

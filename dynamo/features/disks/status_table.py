@@ -27,10 +27,20 @@ def print_disks(disks: Iterable[tuple[str, Json]]) -> None:
 
 def _row(node: str, disk: Json) -> tuple[str, ...]:
     state = _WORDS.get(disk["state"]) or str(disk["state"])
-    free = disk["free"]
+    free_bytes = disk["free"]
     if disk["fault"]:
         fault = disk["fault"].partition(":")[0].partition(",")[0]
         state = f"{fault}, {state}" if disk["state"] == "leaving" else fault
-    used = MISSING if free is None else f"{100 - 100 * free / max(disk['size'], 1):.0f} %"
+    used_percent = (
+        MISSING if free_bytes is None else f"{100 - 100 * free_bytes / max(disk['size'], 1):.0f} %"
+    )
     name = disk["folder"] or disk["name"]
-    return node, name, state, size(disk["size"]), size(free), used, number(disk["objects"])
+    return (
+        node,
+        name,
+        state,
+        size(disk["size"]),
+        size(free_bytes),
+        used_percent,
+        number(disk["objects"]),
+    )

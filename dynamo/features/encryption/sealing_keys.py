@@ -78,10 +78,10 @@ class SealingKeys:
 
     def all(self) -> list[bytes]:
         """Return all sealing keys, active one first. Raise `NotReady` if any is unavailable."""
-        found = [self.unwrap(self._stored[name]) for name in sorted(self._stored)]
-        if not found:
+        keys = [self.unwrap(self._stored[name]) for name in sorted(self._stored)]
+        if not keys:
             raise NotReady("This node has not received the cluster's encryption key yet.")
-        return found
+        return keys
 
     async def seal(self, label: str, text: str) -> bytes:
         """Encrypt `text`, with `label` as associated data. Raises `QuorumNotMet`."""
@@ -89,16 +89,16 @@ class SealingKeys:
 
     def unseal(self, label: str, sealed: bytes) -> str | None:
         """Decrypt the result of `seal`, or return None if no key matches. Raises `NotReady`."""
-        tried = (unseal(key, label, sealed) for key in self.all())
-        return next((text for text in tried if text is not None), None)
+        plaintexts = (unseal(key, label, sealed) for key in self.all())
+        return next((text for text in plaintexts if text is not None), None)
 
     async def rewrap(self) -> None:
         """Re-encrypt the sealing keys under the current cluster secret, if needed."""
         is_changed = False
-        for name, stored in sorted(self._stored.items()):
-            found = unwrap(stored, [*self.cluster_secrets, *self.former_secrets])
-            if found is not None and found[1] != self._present_secret():
-                content = BucketProperties(entry=self._wrap(found[0]))
+        for name, wrapped_key in sorted(self._stored.items()):
+            key_and_secret = unwrap(wrapped_key, [*self.cluster_secrets, *self.former_secrets])
+            if key_and_secret is not None and key_and_secret[1] != self._present_secret():
+                content = BucketProperties(entry=self._wrap(key_and_secret[0]))
                 await self.buckets.make(name, content, change=True)
                 is_changed = True
         if is_changed:
@@ -107,17 +107,17 @@ class SealingKeys:
     def _wrap(self, key: bytes) -> bytes:
         return wrap(key, self._present_secret(), self.random_bytes(NONCE_BYTES))
 
-    def unwrap(self, stored: bytes) -> bytes:
+    def unwrap(self, wrapped_key: bytes) -> bytes:
         """Decrypt a stored sealing key, or raise `NotReady`."""
-        key = self._known.get(stored)
+        key = self._known.get(wrapped_key)
         if key is None:
-            found = unwrap(stored, [*self.cluster_secrets, *self.former_secrets])
-            if found is None:
+            key_and_secret = unwrap(wrapped_key, [*self.cluster_secrets, *self.former_secrets])
+            if key_and_secret is None:
                 raise NotReady(
                     "This node cannot decrypt access keys and files, because it lacks the "
                     "cluster's secret. Give cluster.secret the same value as on the other nodes."
                 )
-            key = self._known[stored] = found[0]
+            key = self._known[wrapped_key] = key_and_secret[0]
         return key
 
     def _present_secret(self) -> str | None:

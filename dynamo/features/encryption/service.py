@@ -73,7 +73,7 @@ class Encryption:
         Raise `BadRequest` if a customer key is missing or not needed, `AccessDenied` if it is the
         wrong one, and `NotReady` if this node does not know the cluster's key.
         """
-        kind, _, text = version.meta[KEY_META].partition(" ")
+        kind, _, encoded_key = version.meta[KEY_META].partition(" ")
         if kind == "customer" and customer_key is None:
             raise BadRequest(
                 "customer_key_missing",
@@ -82,14 +82,14 @@ class Encryption:
             )
         if kind == "cluster":
             require_no_customer_key(customer_key)
-            keys = [cluster_wrapping_key(each) for each in self.sealing.all()]
+            keys = [cluster_wrapping_key(sealing_key) for sealing_key in self.sealing.all()]
         else:
             assert customer_key is not None
             keys = [customer_key]
         for key in keys:
-            found = unwrap_key(base64.b64decode(text), key)
-            if found is not None:
-                return found
+            content_key = unwrap_key(base64.b64decode(encoded_key), key)
+            if content_key is not None:
+                return content_key
         if kind == "cluster":
             raise NotReady("This node has not received the encryption key of this file yet.")
         raise AccessDenied("wrong_customer_key", "The file is encrypted with another key.")
@@ -123,10 +123,10 @@ def kind_of(key: bytes | None) -> KeyKind | None:
 
 def key_kind(version: Version) -> KeyKind | None:
     """Return the kind of key that a file is encrypted under, or None if it is not encrypted."""
-    stored = version.meta.get(KEY_META)
-    if stored is None:
+    wrapped_key = version.meta.get(KEY_META)
+    if wrapped_key is None:
         return None
-    return "cluster" if stored.startswith("cluster ") else "customer"
+    return "cluster" if wrapped_key.startswith("cluster ") else "customer"
 
 
 def require_no_customer_key(customer_key: bytes | None) -> None:

@@ -9,5 +9,5 @@ from dynamo.kernel.wire.protocol import FORWARDED_WRITES, RESERVED_DOTS
 def first_release_members(protocol: SupportedVersions) -> list[str]:
     if protocol.all_support(RESERVED_DOTS):
         return []
-    older = protocol.members_before(RESERVED_DOTS)
-    return [name for name in older if protocol.version_of(name) == FORWARDED_WRITES]
+    older_members = protocol.members_before(RESERVED_DOTS)
+    return [name for name in older_members if protocol.version_of(name) == FORWARDED_WRITES]

@@ -40,17 +40,17 @@ class FirstReleaseRequests:
         if age_s > FORWARD_S and self.buckets.view.may_be_stale():
             # The sender has since failed over, so this attempt could overwrite a newer write.
             raise NotReady("This node stalled while the write was queued.")
-        kept = self.buckets.table.copies_of(op.bucket_id, self.buckets.defaults.n)
+        copies = self.buckets.table.copies_of(op.bucket_id, self.buckets.defaults.n)
         quorum = QuorumOptions(
             n=op.n,
-            kept=min(op.n, kept),
+            kept=min(op.n, copies),
             r=1,
             w=op.w,
             strict=op.strict,
             keeps_latest=op.latest,
             timeout=min(op.timeout, self.buckets.defaults.timeout),
         )
-        written = await self.writer.write(
+        result = await self.writer.write(
             WriteRequest(
                 bucket_id=op.bucket_id,
                 key=op.key,
@@ -60,9 +60,9 @@ class FirstReleaseRequests:
                 after=op.stamp,
             )
         )
-        clocks = {name: dict(context) for name, context in written.clocks.items()}
+        clocks = {name: dict(context) for name, context in result.clocks.items()}
         return CoordinateReply(
-            written.coordinator, clocks, written.replicas, dict(written.context), written.version
+            result.coordinator, clocks, result.replicas, dict(result.context), result.version
         )
 
     async def _change_bucket(self, op: BucketMake) -> BucketClaimReply:

@@ -53,18 +53,18 @@ class FirstRelease:
     view: ClusterView
     clock: IReactorTime
 
-    def would_damage(self, order: WriteRequest) -> bool:
-        draft = order.draft
+    def would_damage(self, request: WriteRequest) -> bool:
+        draft = request.draft
         if draft is None:
             return False
-        is_later = draft.notes or draft.sizes or draft.stamp or KEY_META in draft.meta
-        return bool(is_later) or b"\0" in order.key
+        newer_fields = draft.notes or draft.sizes or draft.stamp or KEY_META in draft.meta
+        return bool(newer_fields) or b"\0" in request.key
 
-    async def shut_out(self, what: str) -> None:
-        if older := first_release_members(self.view.protocol):
+    async def shut_out(self, feature: str) -> None:
+        if older_members := first_release_members(self.view.protocol):
             raise NotReady(
-                f"The release on {format_names(older)} does not support {what}. Upgrade all "
-                "members, then try again."
+                f"The release on {format_names(older_members)} does not support {feature}. "
+                "Upgrade all members, then try again."
             )
         try:
             await self.view.protocol.raise_oldest(RESERVED_DOTS)
@@ -75,45 +75,50 @@ class FirstRelease:
 
     async def forward_or_reserve(
         self,
-        order: WriteRequest,
+        request: WriteRequest,
         names: Sequence[str],
         stamp: int,
         reserve: Callable[[WriteRequest, Sequence[str]], Awaitable[T]],
     ) -> WriteResult | T:
-        older = first_release_members(self.view.protocol)
-        if not older or not any(name in older for name in names):
-            return await reserve(order, names)
-        timeout_s = min(FORWARD_S, order.quorum.timeout)
+        older_members = first_release_members(self.view.protocol)
+        if not older_members or not any(name in older_members for name in names):
+            return await reserve(request, names)
+        timeout_s = min(FORWARD_S, request.quorum.timeout)
         refusal: DynamoError | None = None
-        for is_older, group in groupby(names, older.__contains__):
+        for is_older, group in groupby(names, older_members.__contains__):
             if not is_older:
-                hurried = replace(order, quorum=attrs.evolve(order.quorum, timeout=timeout_s))
+                short_request = replace(
+                    request, quorum=attrs.evolve(request.quorum, timeout=timeout_s)
+                )
                 try:
-                    return await reserve(hurried, list(group))
+                    return await reserve(short_request, list(group))
                 except (QuorumNotMet, StorageFull, Overloaded) as error:
                     refusal = error
                 continue
             for name in group:
-                require_client(order.client_left)
+                require_client(request.client_left)
                 try:
-                    asked = self.view.replica(name).call(_coordinate(order, stamp))
-                    return _result(order, await asked.addTimeout(timeout_s, self.clock))
+                    pending_reply = self.view.replica(name).call(_coordinate(request, stamp))
+                    return _result(request, await pending_reply.addTimeout(timeout_s, self.clock))
                 except TimeoutError:
                     refusal = PeerUnreachable(name, f"did not respond within {timeout_s:g} s")
                 except (PeerFault, StorageFault, Overloaded, NotReady) as error:
                     refusal = error
         if isinstance(refusal, QuorumNotMet | StorageFull | Overloaded):
             raise refusal
-        raise QuorumNotMet("write", 0, order.quorum.w, str(refusal))
+        raise QuorumNotMet("write", 0, request.quorum.w, str(refusal))
 
-    async def fit_bucket(self, known: Bucket, wanted: Bucket) -> Bucket:
-        if wanted.exists and _later_properties(wanted) not in (_later_properties(known), _NONE):
-            await self.shut_out("access keys" if wanted.is_entry else "this setting of a bucket")
+    async def fit_bucket(self, old_state: Bucket, new_state: Bucket) -> Bucket:
+        if new_state.exists and _later_properties(new_state) not in (
+            _later_properties(old_state),
+            _NONE,
+        ):
+            await self.shut_out("access keys" if new_state.is_entry else "this setting of a bucket")
         if first_release_members(self.view.protocol):
             # Old members drop this timestamp. Raising it would make their later changes lose.
-            made = known.made if wanted.generation == known.generation else 0
-            return replace(wanted, made=made)
-        return wanted
+            created_stamp = old_state.made if new_state.generation == old_state.generation else 0
+            return replace(new_state, made=created_stamp)
+        return new_state
 
     def context_tokens(self, secrets: Sequence[str | None]) -> ContextTokens:
         return CompatibleTokens(secrets, self.view)
@@ -121,21 +126,21 @@ class FirstRelease:
 
 def _later_properties(bucket: Bucket) -> tuple[object, ...]:
     properties = bucket.properties
-    documents = [each for each in properties.documents if each.name not in (CLOSING, DELETION)]
-    entry = bucket.is_entry and bucket.exists
-    return (entry, properties.entry, properties.public, properties.max_bytes, documents)
+    documents = [doc for doc in properties.documents if doc.name not in (CLOSING, DELETION)]
+    is_live_entry = bucket.is_entry and bucket.exists
+    return (is_live_entry, properties.entry, properties.public, properties.max_bytes, documents)
 
 
 _NONE = _later_properties(Bucket(""))
 
 
-def _coordinate(order: WriteRequest, stamp: int) -> Coordinate:
-    quorum = order.quorum
+def _coordinate(request: WriteRequest, stamp: int) -> Coordinate:
+    quorum = request.quorum
     return Coordinate(
-        order.bucket_id,
-        order.key,
-        None if order.draft is None else FirstDraft.of(order.draft),
-        None if order.context is None else dict(order.context),
+        request.bucket_id,
+        request.key,
+        None if request.draft is None else FirstDraft.of(request.draft),
+        None if request.context is None else dict(request.context),
         quorum.n,
         quorum.w,
         quorum.strict,
@@ -145,8 +150,8 @@ def _coordinate(order: WriteRequest, stamp: int) -> Coordinate:
     )
 
 
-def _result(order: WriteRequest, reply: CoordinateReply) -> WriteResult:
-    if order.draft is not None and reply.version is None:
+def _result(request: WriteRequest, reply: CoordinateReply) -> WriteResult:
+    if request.draft is not None and reply.version is None:
         raise Replaced
     return WriteResult(
         coordinator=reply.coordinator,

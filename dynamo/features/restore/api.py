@@ -97,63 +97,67 @@ class RestoreApi:
         A restore only adds versions, and is safe to repeat. A large prefix takes several requests.
         """
         name = bucket_name(bucket)
-        wanted = await read_json(request, _Restore)
-        _check(wanted)
+        params = await read_json(request, _Restore)
+        _check(params)
         now = self.coordinator.wall_ms() / 1000
-        moment = None if wanted.as_of is None else _read_past(wanted.as_of, now)
-        found = await self.coordinator.find_bucket(name)
-        key = wanted.key or wanted.prefix or ""
-        if wanted.version is None:
+        moment = None if params.as_of is None else _read_past(params.as_of, now)
+        bucket_state = await self.coordinator.find_bucket(name)
+        key = params.key or params.prefix or ""
+        if params.version is None:
             access_of(request).require("ListBucketVersions", name, key, None, Arguments(prefix=key))
         else:
             await require_change(access_of(request), "PutObject", name, key)
-        require_versioning(found)
+        require_versioning(bucket_state)
         request.foreground = True
-        keeping = VersionRetention.of(found.properties, round(now * 1000), round(self.day_s * 1000))
+        retention = VersionRetention.of(
+            bucket_state.properties, round(now * 1000), round(self.day_s * 1000)
+        )
         restorer = Restorer(
             coordinator=self.coordinator,
             request=request,
-            bucket=found,
-            keeping=keeping,
+            bucket=bucket_state,
+            keeping=retention,
             moment=moment,
-            deletes_newer=wanted.delete_newer,
-            is_dry_run=wanted.dry_run,
+            deletes_newer=params.delete_newer,
+            is_dry_run=params.dry_run,
         )
-        following = None
-        if wanted.version is not None:
-            files = [await restorer.restore_version(key, wanted.version)]
-        elif wanted.key is not None:
+        next_key = None
+        if params.version is not None:
+            files = [await restorer.restore_version(key, params.version)]
+        elif params.key is not None:
             files = [await restorer.restore_file(key)]
         else:
-            files, following = await restorer.restore_folder(key, wanted.start_after)
-        is_folder = wanted.key is None
+            files, next_key = await restorer.restore_folder(key, params.start_after)
+        is_folder = params.key is None
         as_of_ms = restorer.as_of_ms
-        whole_ms = int(keeping.whole_since_ms(key, keeping.now_ms, is_folder=is_folder))
-        may_lack = is_folder and as_of_ms is not None and as_of_ms < whole_ms
-        days = keeping.days(key, is_folder=is_folder)
+        complete_since_ms = int(
+            retention.whole_since_ms(key, retention.now_ms, is_folder=is_folder)
+        )
+        may_have_gaps = is_folder and as_of_ms is not None and as_of_ms < complete_since_ms
+        retention_days = retention.days(key, is_folder=is_folder)
         content = _Restored(
             files=files,
-            next=following,
+            next=next_key,
             as_of=None if as_of_ms is None else timestamp(as_of_ms),
-            whole_since=timestamp(whole_ms) if may_lack else None,
-            kept_days=None if days == inf else int(days),
+            whole_since=timestamp(complete_since_ms) if may_have_gaps else None,
+            kept_days=None if retention_days == inf else int(retention_days),
         )
         return json_answer(content)
 
 
-def _check(wanted: _Restore) -> None:
+def _check(params: _Restore) -> None:
     """Raise `BadRequest` for an invalid combination of restore options."""
-    if (wanted.key is None) == (wanted.prefix is None):
+    if (params.key is None) == (params.prefix is None):
         raise _bad('Give either key, for one file, or prefix, for a folder such as "photos/".')
-    if wanted.key is not None:
-        check_key(wanted.key)
-    if "\0" in f"{wanted.prefix}{wanted.start_after}":
+    if params.key is not None:
+        check_key(params.key)
+    if "\0" in f"{params.prefix}{params.start_after}":
         raise _bad("Names cannot contain a NUL character.")
-    if wanted.version is not None and (wanted.key is None or wanted.as_of is not None):
+    if params.version is not None and (params.key is None or params.as_of is not None):
         raise _bad("version is for one file, and cannot be given with as_of.")
-    if wanted.version is not None and not is_id(wanted.version):
-        raise NoSuchVersion(f"The file has no version {wanted.version[:60]!r}.")
-    if wanted.delete_newer and wanted.as_of is None:
+    if params.version is not None and not is_id(params.version):
+        raise NoSuchVersion(f"The file has no version {params.version[:60]!r}.")
+    if params.delete_newer and params.as_of is None:
         raise _bad("delete_newer needs as_of.")
 
 
@@ -164,8 +168,8 @@ def _read_past(text: str, now: float) -> tuple[int, int]:
     except ValueError as error:
         raise _bad(f"as_of {text[:60]!r} {error}.") from None
     if first_ms > now * 1000 + AHEAD_MS:
-        present = timestamp(int(now * 1000))
-        raise _bad(f"The time {text[:60]} is in the future. The cluster's time is {present}.")
+        cluster_time = timestamp(int(now * 1000))
+        raise _bad(f"The time {text[:60]} is in the future. The cluster's time is {cluster_time}.")
     return max(first_ms, 0), max(last_ms, 0)
 
 

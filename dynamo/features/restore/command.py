@@ -51,45 +51,49 @@ def command(
     A PATH that ends in / is a prefix. Without options, only deleted files are restored. A restore
     adds versions and never removes any.
     """
-    place = read_path(path)
+    location = read_path(path)
     now = session.timing.wall()
-    if version is not None and (as_of is not None or place.is_folder):
+    if version is not None and (as_of is not None or location.is_folder):
         raise Failure("--version is for one file, and cannot be combined with --as-of.", WRONG_USE)
     if flags["delete_newer"] and as_of is None:
         raise Failure("--delete-newer needs --as-of.", WRONG_USE)
-    body: dict[str, Any] = {"prefix" if place.is_folder else "key": place.key, **flags}
+    body: dict[str, Any] = {"prefix" if location.is_folder else "key": location.key, **flags}
     body |= {"version": version, "as_of": None if as_of is None else read_time(as_of, now)}
-    report = _Report(place, body, now, is_quiet=session.as_json)
+    report = _Report(location, body, now, is_quiet=session.as_json)
     with Bar(session.timing, hidden=flags["dry_run"]) as bar:
-        for part in _restore(session, place, body):
-            report.add(part)
-            bar.show(str(place), done=report.outcomes.total())
+        for page in _restore(session, location, body):
+            report.add(page)
+            bar.show(str(location), done=report.outcomes.total())
     if not report.outcomes:
-        raise Failure(f"No files or old versions were found in {place}.", NOT_THERE)
+        raise Failure(f"No files or old versions were found in {location}.", NOT_THERE)
     click.echo("\n".join(report.sum_up()), err=True)
-    if failed := report.outcomes["failed"]:
+    if failed_count := report.outcomes["failed"]:
         advice = " It is safe to run the command again." * bool(report.errors)
-        raise Failure(f"Not restored: {format_count(failed, 'file')}.{advice}")
+        raise Failure(f"Not restored: {format_count(failed_count, 'file')}.{advice}")
 
 
-def _restore(session: Session, place: StoredPath, body: dict[str, Any]) -> Iterator[dict[str, Any]]:
+def _restore(
+    session: Session, location: StoredPath, body: dict[str, Any]
+) -> Iterator[dict[str, Any]]:
     """Run the restore, yielding each page of results."""
     client = session.client()
-    path = f"/v1/buckets/{quoted(place.bucket)}/restore"
-    for answer in paginate(lambda at: client.ask("POST", path, body=body | at, accept=(400, 404))):
-        if b'"no_such_file"' in answer.body and answer.status == 404:
+    path = f"/v1/buckets/{quoted(location.bucket)}/restore"
+    for response in paginate(
+        lambda cursor: client.ask("POST", path, body=body | cursor, accept=(400, 404))
+    ):
+        if b'"no_such_file"' in response.body and response.status == 404:
             advice = "To restore a folder, end its name with a slash."
-            raise Failure(f"{place} does not exist and has no old versions. {advice}", NOT_THERE)
-        if answer.status >= 400:
-            raise _in_local_time(client.failure(answer), session.timing.wall())
-        session.print_or_say(answer, "")
-        yield answer.json()
+            raise Failure(f"{location} does not exist and has no old versions. {advice}", NOT_THERE)
+        if response.status >= 400:
+            raise _in_local_time(client.failure(response), session.timing.wall())
+        session.print_or_say(response, "")
+        yield response.json()
 
 
 def _in_local_time(failure: Failure, now: float) -> Failure:
     """Convert the timestamps in an error message to local time."""
-    text = _RFC_3339.sub(lambda time: moment(time[0], now, with_seconds=True), failure.message)
-    return Failure(text, failure.exit_code, failure.code, document=failure.document)
+    message = _RFC_3339.sub(lambda time: moment(time[0], now, with_seconds=True), failure.message)
+    return Failure(message, failure.exit_code, failure.code, document=failure.document)
 
 
 @attrs.define
@@ -112,10 +116,10 @@ class _Report:
 
     _last: dict[str, Any] = attrs.field(factory=dict)
 
-    def add(self, part: dict[str, Any]) -> None:
+    def add(self, page: dict[str, Any]) -> None:
         """Count and print one page of results."""
-        self._last = part
-        for file in part["files"]:
+        self._last = page
+        for file in page["files"]:
             outcome = file["outcome"]
             name = StoredPath(self.place.bucket, file["key"])
             self.outcomes[outcome] += 1
@@ -134,28 +138,30 @@ class _Report:
     def sum_up(self) -> Iterator[str]:
         """Yield the summary lines."""
         outcomes = self.outcomes
-        last = self._last
-        if unnamed := sum(max(count - NAMED_MAX, 0) for count in self._warning_counts.values()):
-            yield f"{unnamed:,} more lines were omitted. --dry-run --json shows all of them."
-        done = [
-            f"{f'Would {does.strip()}' if self.body['dry_run'] else outcome.capitalize()}: "
+        last_page = self._last
+        if omitted_count := sum(
+            max(count - NAMED_MAX, 0) for count in self._warning_counts.values()
+        ):
+            yield f"{omitted_count:,} more lines were omitted. --dry-run --json shows all of them."
+        totals = [
+            f"{f'Would {verb.strip()}' if self.body['dry_run'] else outcome.capitalize()}: "
             f"{format_count(outcomes[outcome], 'file')}."
-            for outcome, does in _DOES.items()
+            for outcome, verb in _DOES.items()
             if outcomes[outcome]
         ]
-        if done or not outcomes["failed"]:
-            then = moment(self.body["as_of"], self.now, with_seconds=True)
-            as_of = [f"Restore point: {then}."] if self.body["as_of"] else []
-            yield " ".join([*(done or [self._explain_nothing()]), *as_of])
+        if totals or not outcomes["failed"]:
+            restore_point = moment(self.body["as_of"], self.now, with_seconds=True)
+            as_of = [f"Restore point: {restore_point}."] if self.body["as_of"] else []
+            yield " ".join([*(totals or [self._explain_nothing()]), *as_of])
         if outcomes["newer"]:
             yield f"Kept: {format_count(outcomes['newer'], 'file')} that did not exist then."
         if self._gone:
             yield f"No versions remain of {format_count(self._gone, 'deleted file')}."
-        if last.get("whole_since"):
-            since = moment(last["whole_since"], self.now, with_seconds=True)
-            yield f"Files deleted before {since} may be missing from the version history."
-        if done and last.get("kept_days") and (self.body["as_of"] or self.body["version"]):
-            yield f"Replaced versions are kept for {format_count(last['kept_days'], 'day')}."
+        if last_page.get("whole_since"):
+            complete_since = moment(last_page["whole_since"], self.now, with_seconds=True)
+            yield f"Files deleted before {complete_since} may be missing from the version history."
+        if totals and last_page.get("kept_days") and (self.body["as_of"] or self.body["version"]):
+            yield f"Replaced versions are kept for {format_count(last_page['kept_days'], 'day')}."
 
     def _explain_nothing(self) -> str:
         if self.body["as_of"] is not None:
@@ -169,7 +175,7 @@ def read_time(text: str, now: float) -> str:
     """Convert a user-supplied time to RFC 3339. A time without a zone is local."""
     try:
         first_ms, last_ms = read_moment(text, now, is_local=True)
-        then = datetime.fromtimestamp(first_ms / 1000, UTC)
+        restore_point = datetime.fromtimestamp(first_ms / 1000, UTC)
     except (ValueError, OverflowError) as error:
         raise Failure(f"--as-of {text[:60]!r} {error}.", WRONG_USE) from None
-    return then.isoformat(timespec="seconds" if last_ms > first_ms else "milliseconds")
+    return restore_point.isoformat(timespec="seconds" if last_ms > first_ms else "milliseconds")

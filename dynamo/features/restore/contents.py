@@ -41,12 +41,12 @@ async def read_histories(
             limit=PAGE,
             options=STRICT,
         )
-        for found in page.versions:
-            if history is not None and history.newest.key != found.key:
+        for file_version in page.versions:
+            if history is not None and history.newest.key != file_version.key:
                 yield history
                 history = None
-            history = history or FileHistory(found, as_of_ms)
-            history.consider(found)
+            history = history or FileHistory(file_version, as_of_ms)
+            history.consider(file_version)
         after = page.next
         if after is not None and history is not None and history.wanted is not None:
             after = (after[0], "")  # The older versions of this file do not matter.
@@ -54,19 +54,19 @@ async def read_histories(
         yield history
 
 
-async def check_content(coordinator: Coordinator, found: ReadResult, version: Version) -> bool:
+async def check_content(coordinator: Coordinator, lookup: ReadResult, version: Version) -> bool:
     """Verify that a version's chunks are readable, since a restore only references them.
 
     Return False on timeout. Raise `StorageFault` if a chunk has no intact replica.
     """
     clock = coordinator.clock
-    until = clock.seconds() + CHECK_S
-    await coordinator.contents.parts(found, version)
-    pieces = coordinator.stream(found, replace(version, meta={}), 0, version.size)
+    deadline = clock.seconds() + CHECK_S
+    await coordinator.contents.parts(lookup, version)
+    pieces = coordinator.stream(lookup, replace(version, meta={}), 0, version.size)
     assert isinstance(pieces, AsyncGenerator)
     async with aclosing(pieces):
         async for _ in pieces:
-            if clock.seconds() > until:
+            if clock.seconds() > deadline:
                 return False
     return True
 
@@ -77,35 +77,35 @@ def needs_encryption(bucket: Bucket, version: Version) -> bool:
 
 
 def upload_again(
-    coordinator: Coordinator, found: ReadResult, version: Version, notes: Mapping[str, str]
+    coordinator: Coordinator, lookup: ReadResult, version: Version, notes: Mapping[str, str]
 ) -> Upload:
     """Build an upload with a version's content, headers and ETag.
 
     The stored bytes are reused, so SSE-C files need no key. They count only once towards the
     bucket's size (`dynamo.features.versioning.restored_bytes`).
     """
-    is_same = not needs_encryption(found.bucket, version)
+    reuses_bytes = not needs_encryption(lookup.bucket, version)
 
-    def is_kept(name: str, text: str) -> bool:
+    def should_copy(name: str, text: str) -> bool:
         if name.startswith(CHECKSUM_META_PREFIX):
-            return is_same or "-" not in text  # A hyphen marks a composite checksum.
+            return reuses_bytes or "-" not in text  # A hyphen marks a composite checksum.
         if name in (KEY_META, PARTS_META):
-            return is_same
+            return reuses_bytes
         return not name.startswith(SYSTEM_META_PREFIX)
 
     body: StoredBody | StreamedBody
-    if is_same and version.chunks:
-        body = coordinator.contents.stored(found, version)
+    if reuses_bytes and version.chunks:
+        body = coordinator.contents.stored(lookup, version)
     else:
-        as_stored = replace(version, meta={})
-        body = StreamedBody(coordinator.stream(found, as_stored, 0, version.size), version.size)
-    meta = {name: text for name, text in version.meta.items() if is_kept(name, text)}
+        bare_version = replace(version, meta={})
+        body = StreamedBody(coordinator.stream(lookup, bare_version, 0, version.size), version.size)
+    meta = {name: text for name, text in version.meta.items() if should_copy(name, text)}
     return Upload(
         body=body,
         content_type=version.content_type,
-        meta={**meta, RESTORED: origin_of(found.version_id, version)},
+        meta={**meta, RESTORED: origin_of(lookup.version_id, version)},
         notes=notes,
         is_counted=True,
-        is_plain=is_same,
+        is_plain=reuses_bytes,
         describe=lambda: {"etag": version.etag},
     )

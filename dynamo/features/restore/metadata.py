@@ -86,9 +86,9 @@ class RestoredMetadata:
         default = default_retention(self.bucket.properties)
         if default is not None:
             self.notes[RETENTION] = default.begin(now_ms).encode()
-        is_running = retention is not None and retention.until_ms > now_ms
-        if is_running or default is None:
-            self._keep_lock(RETENTION, "Retention", is_running)
+        is_active = retention is not None and retention.until_ms > now_ms
+        if is_active or default is None:
+            self._keep_lock(RETENTION, "Retention", is_active)
         self._keep_lock(LEGAL_HOLD, "LegalHold", text_of(self.old.notes, LEGAL_HOLD) == "ON")
 
     def _keep_lock(self, name: str, action: str, protects: bool) -> None:
@@ -97,9 +97,11 @@ class RestoredMetadata:
         if self._can_copy(action):
             self.notes[name] = text
         elif protects:
-            what = name.replace("-", " ")
-            why = f"The {what} stays only on the old version, because this key may not set one."
-            self.remarks.append(Remark("no_lock", why))
+            lock_name = name.replace("-", " ")
+            reason = (
+                f"The {lock_name} stays only on the old version, because this key may not set one."
+            )
+            self.remarks.append(Remark("no_lock", reason))
 
     def _keep_acl(self) -> None:
         rules = rules_of(self.bucket)
@@ -112,7 +114,7 @@ class RestoredMetadata:
         if not text or text == self.notes.get(ACL):
             return
         if decode_acl(text).is_public and rules.block.block_public_acls:
-            why = "the bucket's public access block forbids public ACLs"
+            reason = "the bucket's public access block forbids public ACLs"
         elif self.access.is_allowed(
             "PutObjectAcl",
             self.bucket.name,
@@ -123,20 +125,22 @@ class RestoredMetadata:
             self.notes[ACL] = text
             return
         else:
-            why = "this key may not change ACLs"
-        self.remarks.append(Remark("no_acl", f"The file is private now, because {why}."))
+            reason = "this key may not change ACLs"
+        self.remarks.append(Remark("no_acl", f"The file is private now, because {reason}."))
 
     def _with_acl(self, acl: Acl) -> Arguments:
         return msgspec.structs.replace(
             self._upload, canned_acl=name_public_acl(acl), grantees=acl.grantees
         )
 
-    def _can_copy(self, what: str) -> bool:
+    def _can_copy(self, attribute: str) -> bool:
         is_allowed = self.access.is_allowed
         file = (self.bucket.name, self.key)
-        can_read = is_allowed(f"GetObject{what}", *file, object_permissions(self.old), self.source)
+        can_read = is_allowed(
+            f"GetObject{attribute}", *file, object_permissions(self.old), self.source
+        )
         return can_read and is_allowed(
-            f"PutObject{what}", *file, self._new_permissions(), self._upload
+            f"PutObject{attribute}", *file, self._new_permissions(), self._upload
         )
 
     def _new_permissions(self) -> ObjectPermissions:

@@ -48,24 +48,26 @@ class VersionRetention:
 
     @classmethod
     def of(cls, properties: BucketProperties, now_ms: int, day_ms: int) -> VersionRetention:
-        changed = {each.name: wall_ms_of(each.stamp) for each in properties.documents}
+        changed_ms = {doc.name: wall_ms_of(doc.stamp) for doc in properties.documents}
         rules = decode_rules(properties.document(LIFECYCLE))
-        return cls(changed.get(VERSIONING, 0), rules, changed.get(LIFECYCLE, 0), now_ms, day_ms)
+        return cls(
+            changed_ms.get(VERSIONING, 0), rules, changed_ms.get(LIFECYCLE, 0), now_ms, day_ms
+        )
 
     def days(self, key: str, *, is_folder: bool = False) -> float:
         """Return the days after which a rule may remove an old version of a file."""
 
-        def concerns(prefix: str) -> bool:
+        def matches_prefix(prefix: str) -> bool:
             return key.startswith(prefix) or (is_folder and prefix.startswith(key))
 
-        rules = (r for r in self.rules if r.is_enabled and concerns(r.filter.prefix or ""))
+        rules = (r for r in self.rules if r.is_enabled and matches_prefix(r.filter.prefix or ""))
         return min((r.noncurrent_days for r in rules if r.noncurrent_days is not None), default=inf)
 
     def whole_since_ms(self, key: str, until_ms: int, *, is_folder: bool = False) -> float:
         """Return how far back a file's history was guaranteed to be complete at `until_ms`."""
-        by_rules = until_ms - self.days(key, is_folder=is_folder) * self.day_ms
-        by_earlier = min(until_ms, self.rules_changed_ms) - self.day_ms
-        return max(self.enabled_ms, by_rules, by_earlier)
+        rules_limit_ms = until_ms - self.days(key, is_folder=is_folder) * self.day_ms
+        old_rules_limit_ms = min(until_ms, self.rules_changed_ms) - self.day_ms
+        return max(self.enabled_ms, rules_limit_ms, old_rules_limit_ms)
 
 
 @attrs.define
@@ -82,15 +84,19 @@ class FileHistory:
     _next: FileVersion | None = None
     """The oldest retained version that is newer than the one to restore."""
 
-    def consider(self, found: FileVersion) -> None:
+    def consider(self, file_version: FileVersion) -> None:
         """Process the next version, in order from newest to oldest."""
         if self.wanted is not None:
             return
         as_of_ms = self.as_of_ms
-        if not found.is_delete_marker if as_of_ms is None else written_ms(found) <= as_of_ms:
-            self.wanted = found
+        if (
+            not file_version.is_delete_marker
+            if as_of_ms is None
+            else written_ms(file_version) <= as_of_ms
+        ):
+            self.wanted = file_version
         else:
-            self._next = found
+            self._next = file_version
 
     @property
     def content(self) -> FileVersion | None:
@@ -100,52 +106,60 @@ class FileHistory:
     def find(self, retention: VersionRetention) -> Finding:
         """Classify the file's state at the restore point, after all calls to `consider`."""
         has_content = self.content is not None
-        sure: Finding = "kept" if has_content else "absent"
-        unsure: Finding = "maybe_older" if has_content else "maybe_not_kept"
-        following = self._next
-        moment = self.as_of_ms
+        finding: Finding = "kept" if has_content else "absent"
+        weak_finding: Finding = "maybe_older" if has_content else "maybe_not_kept"
+        successor = self._next
+        as_of_ms = self.as_of_ms
         key = self.newest.key
-        if following is None:
-            return sure
-        history = read_history(following.version)
-        following_ms = written_ms(following)
-        wanted_ms = 0 if self.wanted is None else written_ms(self.wanted)
-        has_gap = history is not None and history.previous_ms > wanted_ms
-        if moment is None:
+        if successor is None:
+            return finding
+        history = read_history(successor.version)
+        successor_ms = written_ms(successor)
+        target_ms = 0 if self.wanted is None else written_ms(self.wanted)
+        has_gap = history is not None and history.previous_ms > target_ms
+        if as_of_ms is None:
             if has_content:
-                return unsure if has_gap else sure
-            return "not_kept" if has_gap else unsure if history is None else sure
+                return weak_finding if has_gap else finding
+            return "not_kept" if has_gap else weak_finding if history is None else finding
         if history is None:
-            has_expired = following_ms <= retention.whole_since_ms(key, retention.now_ms)
-            is_whole = moment >= retention.whole_since_ms(key, following_ms)
-            return unsure if has_expired or following.id == NULL or not is_whole else sure
-        if has_gap and history.previous_ms <= moment:
+            has_expired = successor_ms <= retention.whole_since_ms(key, retention.now_ms)
+            is_complete = as_of_ms >= retention.whole_since_ms(key, successor_ms)
+            return (
+                weak_finding if has_expired or successor.id == NULL or not is_complete else finding
+            )
+        if has_gap and history.previous_ms <= as_of_ms:
             return "absent" if history.was_deleted else "not_kept"
         if self.wanted is not None:
-            return unsure if has_gap else sure
+            return weak_finding if has_gap else finding
         # An earlier file with this name may have expired along with its delete marker.
-        first_ms = history.first_ms if has_gap else following_ms
-        return sure if retention.whole_since_ms(key, first_ms) <= moment < first_ms else unsure
+        first_ms = history.first_ms if has_gap else successor_ms
+        return (
+            finding
+            if retention.whole_since_ms(key, first_ms) <= as_of_ms < first_ms
+            else weak_finding
+        )
 
     @property
     def is_as_wanted(self) -> bool:
         """True if the current version already matches the target, which makes restores
         idempotent."""
-        wanted = self.content
+        target = self.content
         newest = self.newest
-        if wanted is newest:
+        if target is newest:
             return True
-        if wanted is None or newest.is_delete_marker:
+        if target is None or newest.is_delete_marker:
             return False
-        now = newest.version
-        then = wanted.version
+        current = newest.version
+        original = target.version
         if not (
-            now.is_readable and then.is_readable and _visible_fields(now) == _visible_fields(then)
+            current.is_readable
+            and original.is_readable
+            and _visible_fields(current) == _visible_fields(original)
         ):
             return False
         # An earlier restore may have been unable to copy the ACL, locks or parts.
-        is_restored = now.meta.get(RESTORED) == origin_of(wanted.id, then)
-        return is_restored or _describe_rest(now) == _describe_rest(then)
+        is_restored = current.meta.get(RESTORED) == origin_of(target.id, original)
+        return is_restored or _describe_rest(current) == _describe_rest(original)
 
 
 def _visible_fields(version: Version) -> tuple[object, ...]:

@@ -121,54 +121,60 @@ class Restorer:
         self, prefix: str, start_after: str
     ) -> tuple[list[RestoredFile], str | None]:
         """Restore one page of files under a prefix. Return the outcomes and the next cursor."""
-        planned, following = await self._plan_next(prefix, start_after)
+        plans, next_key = await self._plan_next(prefix, start_after)
         if not start_after:
-            self._require_bucket_then([history for history, _ in planned])
-        waiting = iter(planned)
+            self._require_bucket_then([history for history, _ in plans])
+        pending_plans = iter(plans)
 
-        async def work() -> None:
-            for history, result in waiting:
+        async def run_worker() -> None:
+            for history, result in pending_plans:
                 try:
                     await self._execute(history, result)
                 except DynamoError as error:
-                    result.outcome, result.code, result.detail = "failed", error.code, str(error)
+                    result.outcome = "failed"
+                    result.code = error.code
+                    result.detail = str(error)
                     result.source = UNSET
                     result.remarks = []
 
-        await all_results(work() for _ in range(CONCURRENCY))
-        return [result for _, result in planned], following
+        await all_results(run_worker() for _ in range(CONCURRENCY))
+        return [result for _, result in plans], next_key
 
     async def _plan_next(
         self, prefix: str, after: str
     ) -> tuple[list[tuple[FileHistory, RestoredFile]], str | None]:
-        planned = list[tuple[FileHistory, RestoredFile]]()
-        changed = 0
-        size = 0
-        every = read_histories(self.coordinator, self.bucket.name, prefix, after, self.as_of_ms)
-        async with aclosing(every):
-            async for history in every:
-                if len(planned) >= EXAMINED_MAX or changed >= CHANGED_MAX or size >= BYTES_MAX:
-                    return planned, planned[-1][1].key
-                planned.append((history, result := self._plan(history)))
+        plans = list[tuple[FileHistory, RestoredFile]]()
+        changed_count = 0
+        restored_bytes = 0
+        histories = read_histories(self.coordinator, self.bucket.name, prefix, after, self.as_of_ms)
+        async with aclosing(histories):
+            async for history in histories:
+                if (
+                    len(plans) >= EXAMINED_MAX
+                    or changed_count >= CHANGED_MAX
+                    or restored_bytes >= BYTES_MAX
+                ):
+                    return plans, plans[-1][1].key
+                plans.append((history, result := self._plan(history)))
                 if not self.is_dry_run and result.outcome in ("restored", "deleted"):
-                    changed += 1
-                    size += 0 if history.content is None else history.content.version.size
-        return planned, None
+                    changed_count += 1
+                    restored_bytes += 0 if history.content is None else history.content.version.size
+        return plans, None
 
     def _require_bucket_then(self, histories: list[FileHistory]) -> None:
         """Reject a time before the bucket's creation, unless it holds older mirrored files."""
-        made_ms = self.bucket.created_ms
-        known = (
-            each
+        created_ms = self.bucket.created_ms
+        versions = (
+            version
             for history in histories
-            for each in (history.wanted, history.newest)
-            if each is not None
+            for version in (history.wanted, history.newest)
+            if version is not None
         )
-        is_early = self.as_of_ms is not None and self.as_of_ms < made_ms
-        if is_early and all(written_ms(each) >= made_ms for each in known):
+        is_early = self.as_of_ms is not None and self.as_of_ms < created_ms
+        if is_early and all(written_ms(version) >= created_ms for version in versions):
             raise BadRequest(
                 "bad_body",
-                f"The bucket was created at {timestamp(made_ms)}, so it had no files at "
+                f"The bucket was created at {timestamp(created_ms)}, so it had no files at "
                 f"{timestamp(self.as_of_ms or 0)}. Choose a later time.",
             )
 
@@ -181,7 +187,9 @@ class Restorer:
             result.code = "not_kept"
             result.detail = _NO_CONTENT
         elif finding in _GAPS:
-            result.outcome, result.code, result.detail = "failed", finding, _GAPS[finding]
+            result.outcome = "failed"
+            result.code = finding
+            result.detail = _GAPS[finding]
             if content is not None:
                 result.detail += f" An older version is available: {content.id}."
         elif finding == "absent" or content is None:
@@ -197,8 +205,8 @@ class Restorer:
     def _remark_on_time(self, content: FileVersion, finding: Finding) -> Iterator[Remark]:
         """Yield warnings that a version may differ from the file at the restore point."""
         if finding == "maybe_older":
-            why = "A later version is no longer retained, and may have been the one to restore."
-            yield Remark("maybe_older", why)
+            reason = "A later version is no longer retained, and may have been the one to restore."
+            yield Remark("maybe_older", reason)
         if self.moment is None:
             return
         first_ms, last_ms = self.moment
@@ -206,9 +214,9 @@ class Restorer:
             yield Remark("same_second", "This version was written during the requested second.")
         for note in content.version.notes:
             if note.name in (TAGS, ACL) and wall_ms_of(note.stamp) > last_ms:
-                what = "tags have" if note.name == TAGS else "ACL has"
-                why = f"The {what} changed since, and the earlier state is not kept."
-                yield Remark("changed_since", why)
+                subject = "tags have" if note.name == TAGS else "ACL has"
+                reason = f"The {subject} changed since, and the earlier state is not kept."
+                yield Remark("changed_since", reason)
 
     async def _execute(self, history: FileHistory, result: RestoredFile) -> None:
         if result.outcome not in ("restored", "deleted"):
@@ -224,16 +232,16 @@ class Restorer:
                     self.bucket, result, history.content.version, history.content.id
                 )
             return
-        now = await self.coordinator.get(name, key, options=STRICT)
-        if now.version_id != history.newest.id:
-            if not _is_done(history, now):
+        lookup = await self.coordinator.get(name, key, options=STRICT)
+        if lookup.version_id != history.newest.id:
+            if not _is_done(history, lookup):
                 raise NotReady("The file was skipped, because it changed during the restore.")
             result.outcome = "unchanged"
             result.source = UNSET
         elif result.source is not UNSET:
             await self._copy_version(result, result.source)
         else:
-            require_versioning(now.bucket)
+            require_versioning(lookup.bucket)
             client_left = self.request.has_client_left
             guard = access.guard_of(name, key)
             with self.request.deleting(name, key):
@@ -250,19 +258,19 @@ class Restorer:
         access = access_of(self.request)
         name = self.bucket.name
         key = result.key
-        found = await self.coordinator.get(name, key, options=STRICT, version_id=version_id)
-        version = next(iter(found.record.siblings()), None)
+        lookup = await self.coordinator.get(name, key, options=STRICT, version_id=version_id)
+        version = next(iter(lookup.record.siblings()), None)
         if version is None:
             access.require("GetObjectVersion", name, key, None, Arguments(version_id=version_id))
             raise NoSuchVersion(f"The file has no version {version_id!r}. It may have expired.")
-        notes = self._choose_metadata(found.bucket, result, version, version_id)
-        require_versioning(found.bucket)
+        notes = self._choose_metadata(lookup.bucket, result, version, version_id)
+        require_versioning(lookup.bucket)
         if not self.is_dry_run:
-            await self._check_content(result, found, version)
-            upload = upload_again(self.coordinator, found, version, notes)
+            await self._check_content(result, lookup, version)
+            upload = upload_again(self.coordinator, lookup, version, notes)
             client_left = self.request.has_client_left
             guard = access.guard_of(name, key)
-            written = await self.coordinator.put(
+            write_result = await self.coordinator.put(
                 name,
                 key,
                 upload,
@@ -271,14 +279,18 @@ class Restorer:
                 client_left=client_left,
                 author=access.author(),
             )
-            result.id = written.version_id
+            result.id = write_result.version_id
 
-    async def _check_content(self, result: RestoredFile, found: ReadResult, old: Version) -> None:
+    async def _check_content(
+        self, result: RestoredFile, lookup: ReadResult, old_version: Version
+    ) -> None:
         """Prevent a corrupt version from replacing a readable file."""
         try:
-            if old.chunks and not await check_content(self.coordinator, found, old):
-                why = "Only the beginning of this large file was checked for corruption."
-                result.remarks.append(Remark("unchecked", why))
+            if old_version.chunks and not await check_content(
+                self.coordinator, lookup, old_version
+            ):
+                reason = "Only the beginning of this large file was checked for corruption."
+                result.remarks.append(Remark("unchecked", reason))
         except StorageFault:
             raise NoSuchVersion(
                 "No reachable node has an intact replica of this version, so it was not "
@@ -286,34 +298,40 @@ class Restorer:
             ) from None
 
     def _choose_metadata(
-        self, bucket: Bucket, result: RestoredFile, old: Version, version_id: str
+        self, bucket: Bucket, result: RestoredFile, old_version: Version, version_id: str
     ) -> dict[str, str]:
         """Authorize a restore, add warnings, and return the new version's mutable metadata."""
         access = access_of(self.request)
-        keeping = self.keeping
+        retention = self.keeping
         source = Arguments(version_id=version_id)
-        access.require("GetObjectVersion", bucket.name, result.key, object_permissions(old), source)
-        if is_delete_marker(old):
+        access.require(
+            "GetObjectVersion", bucket.name, result.key, object_permissions(old_version), source
+        )
+        if is_delete_marker(old_version):
             raise NoSuchVersion("This version is a delete marker. Choose another version.")
-        if key_kind(old) == "customer":
-            require_allowed(bucket, old.meta[KEY_META].encode())
-        chosen = RestoredMetadata(access, bucket, result.key, old, source)
-        chosen.choose(keeping.now_ms)
-        result.remarks += chosen.remarks
-        if PARTS_META in old.meta and needs_encryption(bucket, old):
-            why = "The bucket now encrypts files, so this multipart file is restored as one part."
-            result.remarks.append(Remark("no_parts", why))
-        new = msgspec.structs.replace(old, stamp=keeping.now_ms << LOGICAL_BITS)
-        expiry = expiry_of(keeping.rules, result.key, new, keeping.day_ms)
-        if expiry is not None and expiry[0] <= keeping.now_ms:
-            why = f"The lifecycle rule {expiry[1]!r} will delete the file again. Disable the rule."
-            result.remarks.append(Remark("expires", why))
-        return chosen.notes
+        if key_kind(old_version) == "customer":
+            require_allowed(bucket, old_version.meta[KEY_META].encode())
+        metadata = RestoredMetadata(access, bucket, result.key, old_version, source)
+        metadata.choose(retention.now_ms)
+        result.remarks += metadata.remarks
+        if PARTS_META in old_version.meta and needs_encryption(bucket, old_version):
+            reason = (
+                "The bucket now encrypts files, so this multipart file is restored as one part."
+            )
+            result.remarks.append(Remark("no_parts", reason))
+        new_version = msgspec.structs.replace(old_version, stamp=retention.now_ms << LOGICAL_BITS)
+        expiry = expiry_of(retention.rules, result.key, new_version, retention.day_ms)
+        if expiry is not None and expiry[0] <= retention.now_ms:
+            reason = (
+                f"The lifecycle rule {expiry[1]!r} will delete the file again. Disable the rule."
+            )
+            result.remarks.append(Remark("expires", reason))
+        return metadata.notes
 
 
-def _is_done(history: FileHistory, now: ReadResult) -> bool:
+def _is_done(history: FileHistory, lookup: ReadResult) -> bool:
     """Return True if a concurrent request has already restored the file."""
-    current = next((v for v in now.record.siblings() if not is_delete_marker(v)), None)
+    current = next((v for v in lookup.record.siblings() if not is_delete_marker(v)), None)
     if current is None or history.content is None:
         return current is None and history.content is None
     return current.meta.get(RESTORED) == origin_of(history.content.id, history.content.version)

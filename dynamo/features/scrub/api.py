@@ -92,14 +92,14 @@ class ScrubApi:
     )
     async def scrub_slice(self, request: Request) -> Answer:
         """Verify the next part of a member's disk, and queue any damage for repair."""
-        given = read_query(request, PARAMETERS)
+        params = read_query(request, PARAMETERS)
         view = self.kernel.cluster.view
-        cursor = _decode(given["cursor"], ScrubCursor) if given.get("cursor") else ScrubCursor()
-        name = given.get("member", view.name)
+        cursor = _decode(params["cursor"], ScrubCursor) if params.get("cursor") else ScrubCursor()
+        name = params.get("member", view.name)
         bucket_id = b""
-        if "bucket" in given:
+        if "bucket" in params:
             bucket_id = (
-                await self.kernel.coordinator.find_bucket(check_bucket(given["bucket"]))
+                await self.kernel.coordinator.find_bucket(check_bucket(params["bucket"]))
             ).bucket_id
         self._require_member(name)
         try:
@@ -112,10 +112,10 @@ class ScrubApi:
             for file, fault in reply.files
             if file.bucket_id in buckets.by_id
         ]
-        following = None if reply.cursor is None else _encode(reply.cursor)
+        next_cursor = None if reply.cursor is None else _encode(reply.cursor)
         return json_answer(
             _ScrubbedSlice(
-                following, reply.rows, reply.size, files, reply.tables, reply.is_refilling
+                next_cursor, reply.rows, reply.size, files, reply.tables, reply.is_refilling
             )
         )
 
@@ -123,12 +123,14 @@ class ScrubApi:
     @describe("Cluster", body=_FileIds, answers={200: _FileStates})
     async def get_file_states(self, request: Request) -> Answer:
         """Get the current redundancy of files that a scrub has found damaged."""
-        files = [_decode(each, FileRef) for each in (await read_json(request, _FileIds)).ids]
+        files = [_decode(file_id, FileRef) for file_id in (await read_json(request, _FileIds)).ids]
         if any(len(f.bucket_id) != BASE_BYTES or len(f.content) > CONTENT_ID_BYTES for f in files):
             raise _foreign_token()
         states: list[FileState] = [
-            "degraded" if each.state == "healthy" and each.damaged_members else each.state
-            for each in await self.kernel.redundancy.locator.locate(files)
+            "degraded"
+            if location.state == "healthy" and location.damaged_members
+            else location.state
+            for location in await self.kernel.redundancy.locator.locate(files)
         ]
         return json_answer(_FileStates(states))
 
@@ -147,17 +149,19 @@ class ScrubApi:
 def _file_json(bucket: str, file: FileRef, fault: str) -> _DamagedFile:
     key = file.key.decode(errors="replace")
     version = version_id_of(key)
-    shown = None if version in ("", NULL) else version
-    return _DamagedFile(_encode(file), bucket, key.partition("\0")[0], shown, not version, fault)
+    version_id = None if version in ("", NULL) else version
+    return _DamagedFile(
+        _encode(file), bucket, key.partition("\0")[0], version_id, not version, fault
+    )
 
 
 def _encode(value: object) -> str:
     return urlsafe_b64encode(msgspec.msgpack.encode(value)).decode()
 
 
-def _decode(text: str, kind: type[T]) -> T:
+def _decode(token: str, struct_type: type[T]) -> T:
     try:
-        return msgspec.msgpack.decode(urlsafe_b64decode(text), type=kind)
+        return msgspec.msgpack.decode(urlsafe_b64decode(token), type=struct_type)
     except (ValueError, RecursionError, msgspec.MsgspecError):
         raise _foreign_token() from None
 

@@ -95,10 +95,10 @@ def _list_members(client: NodeClient, name: str | None) -> list[str]:
 class _Scrub:
     """The progress and the findings of one run. Several threads call `verify`."""
 
-    def __init__(self, session: Session, bar: Bar, bucket: str | None, members: int) -> None:
+    def __init__(self, session: Session, bar: Bar, bucket: str | None, member_count: int) -> None:
         self._timing = session.timing
         self._bar = bar
-        self._members = members
+        self._members = member_count
         self._scope = {} if bucket is None else {"bucket": bucket}
         self._lock = Lock()
         self._told_at = session.timing.now()
@@ -115,9 +115,9 @@ class _Scrub:
             return client.ask("GET", "/v1/scrub", query)
 
         try:
-            for answer in paginate(fetch, parameter="cursor", field="cursor"):
+            for response in paginate(fetch, parameter="cursor", field="cursor"):
                 with self._lock:
-                    self._add(member, answer.json())
+                    self._add(member, response.json())
         except Failure as failure:
             if failure.code == "no_such_route":
                 raise Failure("This node cannot scrub on request. Upgrade it first.") from None
@@ -125,43 +125,47 @@ class _Scrub:
                 raise
             self._unverified[member] = failure.message
 
-    def _add(self, member: str, found: Json) -> None:
-        self._rows += found["rows"]
-        self._bytes += found["bytes"]
-        self._finished += found["cursor"] is None
-        self._tables.update({(member, table): count for table, count in found["tables"].items()})
-        if found["refilling"]:
+    def _add(self, member: str, page: Json) -> None:
+        self._rows += page["rows"]
+        self._bytes += page["bytes"]
+        self._finished += page["cursor"] is None
+        self._tables.update({(member, table): count for table, count in page["tables"].items()})
+        if page["refilling"]:
             self._unverified[member] = "It does not have all its replicas yet. Run `dynamo wait`."
-        for file in found["files"]:
+        for file in page["files"]:
             file_id = file.pop("id")
             fault = file.pop("fault")
-            known = self._files.setdefault(file_id, {**file, "state": "degraded", "faults": {}})
-            known["faults"][member] = fault
+            damaged_file = self._files.setdefault(
+                file_id, {**file, "state": "degraded", "faults": {}}
+            )
+            damaged_file["faults"][member] = fault
         self._show(
             f"Verified {size(self._bytes)} and {format_count(self._rows, 'row')}; "
             f"{self._finished} of {format_count(self._members, 'disk')} done; "
             f"{format_count(len(self._files), 'damaged file')}."
         )
 
-    def _show(self, text: str) -> None:
-        self._bar.show(text)
+    def _show(self, message: str) -> None:
+        self._bar.show(message)
         if not self._bar.visible and self._timing.now() >= self._told_at + NEWS_S:
             self._told_at = self._timing.now()
-            click.echo(text, err=True)
+            click.echo(message, err=True)
 
     def await_repairs(self, client: NodeClient) -> None:
         """Update the state of each damaged file, for as long as repairs make progress."""
         pending = list(self._files)
-        until = self._timing.now() + REPAIR_S
+        deadline = self._timing.now() + REPAIR_S
         while pending:
             self._show(f"Repairing {format_count(len(pending), 'file')}.")
             self._timing.sleep(POLL_S)
-            for at in range(0, len(pending), IDS_AT_ONCE):
-                self._update_states(client, pending[at : at + IDS_AT_ONCE])
-            left = [each for each in pending if self._files[each]["state"] == "degraded"]
-            if len(left) < len(pending):
-                until = self._timing.now() + REPAIR_S
-            pending = left if self._timing.now() < until else []
+            for start in range(0, len(pending), IDS_AT_ONCE):
+                self._update_states(client, pending[start : start + IDS_AT_ONCE])
+            degraded_ids = [
+                file_id for file_id in pending if self._files[file_id]["state"] == "degraded"
+            ]
+            if len(degraded_ids) < len(pending):
+                deadline = self._timing.now() + REPAIR_S
+            pending = degraded_ids if self._timing.now() < deadline else []
 
     def _update_states(self, client: NodeClient, ids: Sequence[str]) -> None:
         states = client.ask("POST", "/v1/scrub/files", body={"ids": ids}).json()["states"]
@@ -181,7 +185,7 @@ class _Scrub:
 
 def _exit_status(result: Json) -> int:
     redundancy = result.get("redundancy", {"state": "healthy", "settled": True})
-    if {"lost", "unavailable"} & {each["state"] for each in (*result["files"], redundancy)}:
+    if {"lost", "unavailable"} & {subject["state"] for subject in (*result["files"], redundancy)}:
         return BAD
     is_clean = not (result["files"] or result["tables"] or result["unverified"])
     return 0 if is_clean and redundancy["settled"] else WARN
@@ -190,18 +194,18 @@ def _exit_status(result: Json) -> int:
 def _print_result(result: Json) -> None:
     for file in result["files"]:
         click.echo(printable(_describe_file(file)))
-    for each in result["tables"]:
+    for table in result["tables"]:
         advice = "If the next scrub reports this again, replace that disk."
-        if each["table"] == "aside":
+        if table["table"] == "aside":
             advice = "Export its set-aside files with `dynamo aside export`, and discard them."
         click.echo(
             printable(
-                f"{each['member']} has {format_count(each['corrupt_rows'], 'corrupt row')} in "
-                f"table {each['table']}. {advice}"
+                f"{table['member']} has {format_count(table['corrupt_rows'], 'corrupt row')} in "
+                f"table {table['table']}. {advice}"
             )
         )
-    for member, why in result["unverified"].items():
-        click.echo(printable(f"{member} was not fully verified. {why}"))
+    for member, reason in result["unverified"].items():
+        click.echo(printable(f"{member} was not fully verified. {reason}"))
     states = Counter(file["state"] for file in result["files"])
     counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
     click.echo(

@@ -28,8 +28,8 @@ FILES_MAX = 500
 
 
 def answer_slice(kernel: Kernel, codes: ErasureCoding, op: ScrubSlice) -> Deferred[SliceReply]:
-    until = kernel.env.reactor.seconds() + SLICE_S
-    return Deferred.fromCoroutine(_Slice(kernel, codes, op.bucket_id, until).run(op.cursor))
+    deadline = kernel.env.reactor.seconds() + SLICE_S
+    return Deferred.fromCoroutine(_Slice(kernel, codes, op.bucket_id, deadline).run(op.cursor))
 
 
 @attrs.define(eq=False, slots=False)
@@ -85,7 +85,7 @@ class _Slice:
     async def _verify_files(self, table: str, cursor: ScrubCursor) -> ScrubCursor:
         records = self._records
         buckets = [self.bucket_id] if self.bucket_id else list(records.buckets.by_id)
-        bucket_id = min((each for each in buckets if each >= cursor.bucket_id), default=b"")
+        bucket_id = min((b for b in buckets if b >= cursor.bucket_id), default=b"")
         if bucket_id != cursor.bucket_id or not bucket_id:
             return ScrubCursor(cursor.stage + (not bucket_id), bucket_id)
         page = await read_from_device(
@@ -93,27 +93,29 @@ class _Slice:
         )
         await self._verify_placement([f.file for _, row in page.rows for f in row if f.is_coded])
         for row, files in page.rows:
-            chunks = [(each.file, digest) for each in files for digest in each.chunks]
-            for at in range(cursor.chunks if row == cursor.row else 0, len(chunks)):
-                if not await self._verify_chunk(*chunks[at]) and table == FRAGMENTS:
+            chunks = [
+                (reference.file, digest) for reference in files for digest in reference.chunks
+            ]
+            for index in range(cursor.chunks if row == cursor.row else 0, len(chunks)):
+                if not await self._verify_chunk(*chunks[index]) and table == FRAGMENTS:
                     self.codes.rebalance.look_at(bucket_id, row)
                 if self._is_over:
-                    return ScrubCursor(cursor.stage, bucket_id, row, at + 1)
+                    return ScrubCursor(cursor.stage, bucket_id, row, index + 1)
             self.rows += 1
-            for each in files:
-                if each.is_corrupt:
-                    self._report_row(table, row, each)
+            for reference in files:
+                if reference.is_corrupt:
+                    self._report_row(table, row, reference)
         if page.following is None:
             return ScrubCursor(cursor.stage, bucket_id + b"\0")
         return ScrubCursor(cursor.stage, bucket_id, page.following)
 
-    def _report_row(self, table: str, row: bytes, stored: ReferencedFile) -> None:
+    def _report_row(self, table: str, row: bytes, reference: ReferencedFile) -> None:
         if table == FRAGMENTS:
             self.tables[table] += 1
-            self.codes.rebalance.look_at(stored.file.bucket_id, row)
+            self.codes.rebalance.look_at(reference.file.bucket_id, row)
         else:
-            self.files[stored.file] = "The record is corrupt."
-            self._repair.record_corrupt(stored.file.bucket_id, stored.file.key)
+            self.files[reference.file] = "The record is corrupt."
+            self._repair.record_corrupt(reference.file.bucket_id, reference.file.key)
 
     async def _verify_chunk(self, file: FileRef, digest: bytes) -> bool:
         """Read a chunk. Return False if it is damaged."""
@@ -137,8 +139,8 @@ class _Slice:
     async def _verify_placement(self, files: list[FileRef]) -> None:
         """Find erasure-coded files with missing fragments, which no local check can detect."""
         locator = self.kernel.redundancy.locator
-        misplaced, _ = await locator.find_misplaced(files, SLICE_S)
-        for location in await locator.locate(misplaced, SLICE_S):
+        misplaced_files, _ = await locator.find_misplaced(files, SLICE_S)
+        for location in await locator.locate(misplaced_files, SLICE_S):
             if location.state not in ("healthy", "deleted"):
                 self.files[location.file] = "Fragments are missing."
                 self.codes.rebuilding.add((location.file.bucket_id, location.file.key))

@@ -42,5 +42,5 @@ class SharedSettingsApi:
         values = {key: value for key, value in settings.values.items() if not is_confidential(key)}
         if any(report.get("access") == "keys" for report in exchange.collect_values().values()):
             values["access"] = "keys"
-        withheld = [*filter(is_confidential, settings.values), *settings.files]
-        return json_answer(_SharedSettings(values, withheld))
+        withheld_keys = [*filter(is_confidential, settings.values), *settings.files]
+        return json_answer(_SharedSettings(values, withheld_keys))

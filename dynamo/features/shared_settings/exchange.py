@@ -116,12 +116,14 @@ class SettingsExchange:
         return [peer for peer in peers if self._is_due(peer, own_values)]
 
     async def _fetch(self) -> float | None:
-        due = self._list_due()
-        for start in range(0, len(due), AT_ONCE):
-            await self._fetch_from(due[start : start + AT_ONCE])
-        known = self.view.peers.by_name
-        self._fetched = {name: report for name, report in self._fetched.items() if name in known}
-        self._boots = {name: boot for name, boot in self._boots.items() if name in known}
+        due_peers = self._list_due()
+        for start in range(0, len(due_peers), AT_ONCE):
+            await self._fetch_from(due_peers[start : start + AT_ONCE])
+        known_peers = self.view.peers.by_name
+        self._fetched = {
+            name: report for name, report in self._fetched.items() if name in known_peers
+        }
+        self._boots = {name: boot for name, boot in self._boots.items() if name in known_peers}
         reports = filter(None, map(self.report_of, self.list_hosts().values()))
         is_done = all(report.is_complete for report in reports) and not self._list_due()
         return None if is_done else RETRY_S
@@ -129,11 +131,13 @@ class SettingsExchange:
     async def _fetch_from(self, peers: list[PeerState]) -> None:
         view = self.view
         processes = {peer.member.name: self._process_of(peer) for peer in peers}
-        older = [name for name in processes if view.protocol.version_of(name) < SettingsRead.since]
-        newer = [name for name in processes if name not in older]
+        older_members = [
+            name for name in processes if view.protocol.version_of(name) < SettingsRead.since
+        ]
+        newer_members = [name for name in processes if name not in older_members]
         request = SettingsRead(view.name, view.identity.boot)
-        reports, _ = await ask_members(view, self.clock, newer, request, TIMEOUT_S)
-        for name, report in (reports | dict.fromkeys(older, SettingsReport())).items():
+        reports, _ = await ask_members(view, self.clock, newer_members, request, TIMEOUT_S)
+        for name, report in (reports | dict.fromkeys(older_members, SettingsReport())).items():
             self._fetched[name] = _FetchedReport(report, processes[name], self.clock.seconds())
         for watcher in self.watchers:
             watcher()

@@ -127,8 +127,8 @@ class InheritedAccess:
             return "wait"
         if self._is_in_own_cluster():
             return "open"
-        others = set(hosts_of(self._view.layout.names())) - {host_of(self._view.name)}
-        if self._view.joined and ("open" in modes.values() or others <= modes.keys()):
+        other_hosts = set(hosts_of(self._view.layout.names())) - {host_of(self._view.name)}
+        if self._view.joined and ("open" in modes.values() or other_hosts <= modes.keys()):
             return "open"
         # Members that are down, or other new nodes, may have supplied the keys.
         return (

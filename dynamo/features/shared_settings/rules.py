@@ -88,8 +88,8 @@ def _describe_value(value: object) -> str:
 def _describe_groups(groups: Mapping[str, list[str]]) -> str:
     parts = [f"{value} on {format_names(nodes)}" for value, nodes in groups.items()]
     if len(parts) > GROUPS_MAX:
-        others = [node for nodes in list(groups.values())[GROUPS_MAX - 1 :] for node in nodes]
-        parts[GROUPS_MAX - 1 :] = [f"other values on {format_names(others)}"]
+        other_nodes = [node for nodes in list(groups.values())[GROUPS_MAX - 1 :] for node in nodes]
+        parts[GROUPS_MAX - 1 :] = [f"other values on {format_names(other_nodes)}"]
     return "; ".join(parts)
 
 
@@ -104,8 +104,8 @@ def _is_deliberate(by_node: Mapping[str, Any]) -> bool:
     counts = Counter(entry for entries in lists for entry in entries)
     if any(len(lists) / 2 < count < len(lists) for count in counts.values()):
         return False
-    of_one_node = {entry for entry in counts if {entry, entry.partition(".")[0]} & by_node.keys()}
-    variants = {entries - of_one_node for entries in lists}
+    node_entries = {entry for entry in counts if {entry, entry.partition(".")[0]} & by_node.keys()}
+    variants = {entries - node_entries for entries in lists}
     return not any(smaller < larger for smaller in variants for larger in variants)
 
 

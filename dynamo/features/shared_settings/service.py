@@ -24,8 +24,8 @@ class SettingsAgreement:
 
     def __init__(self, kernel: Kernel, preparation: Preparation, access: AccessControl) -> None:
         config = preparation.config
-        own = OwnReport(config, access)
-        self.exchange = SettingsExchange(own, kernel.cluster.view, kernel.env.reactor)
+        reporter = OwnReport(config, access)
+        self.exchange = SettingsExchange(reporter, kernel.cluster.view, kernel.env.reactor)
         kernel.replica.local.handlers[SettingsRead] = self.exchange.handle_read
         self.inherited_access: InheritedAccess | None = None
         """None unless the node has yet to find out whether its cluster requires keys."""

@@ -45,8 +45,8 @@ def ask_passphrase(is_new: bool) -> str:
 def _prompt(is_new: bool) -> str:
     if not sys.stdin.isatty():
         raise Failure(f"A backup needs a passphrase. Set {PASSPHRASE_VARIABLE}.", WRONG_USE)
-    question = "Passphrase for the new backup" if is_new else "Passphrase"
-    passphrase = str(click.prompt(question, hide_input=True, confirmation_prompt=is_new, err=True))
+    prompt = "Passphrase for the new backup" if is_new else "Passphrase"
+    passphrase = str(click.prompt(prompt, hide_input=True, confirmation_prompt=is_new, err=True))
     if is_new and _is_weak(passphrase):
         raise Failure(
             "This passphrase is too weak. It protects all files and access keys, and cannot be "
@@ -60,16 +60,16 @@ def _is_weak(passphrase: str) -> bool:
     return len(passphrase) < PASSPHRASE_CHARS_MIN or len(set(passphrase)) < DISTINCT_CHARS_MIN
 
 
-def require_snapshots(folder: BackupRepository) -> list[int]:
+def require_snapshots(repo: BackupRepository) -> list[int]:
     """Return the times of all snapshots, and warn of missing ones. Fail if there is none."""
-    times = folder.list_snapshots()
-    if missing := folder.list_missing():
-        if not times:
-            raise Failure(f"{describe_missing(folder, missing)} None is left.", NOT_THERE)
-        say(f"Warning: {describe_missing(folder, missing)}")
-    if times:
-        return times
+    snapshot_times = repo.list_snapshots()
+    if missing_times := repo.list_missing():
+        if not snapshot_times:
+            raise Failure(f"{describe_missing(repo, missing_times)} None is left.", NOT_THERE)
+        say(f"Warning: {describe_missing(repo, missing_times)}")
+    if snapshot_times:
+        return snapshot_times
     raise Failure(
-        f"{folder.path} has no snapshot, because no `dynamo backup make` has finished.",
+        f"{repo.path} has no snapshot, because no `dynamo backup make` has finished.",
         NOT_THERE,
     )

@@ -54,33 +54,33 @@ def command() -> None:
 @click.pass_obj
 def ls(session: Session, path: Path, as_json: bool) -> None:
     """List the snapshots in a backup, oldest first."""
-    with open_to_read(path, ask_passphrase) as folder:
-        found = {each: _describe(folder, each) for each in require_snapshots(folder)}
+    with open_to_read(path, ask_passphrase) as repo:
+        summaries = {time_ms: _describe(repo, time_ms) for time_ms in require_snapshots(repo)}
     if as_json:
-        click.echo(json.dumps({"snapshots": list(found.values())}))
+        click.echo(json.dumps({"snapshots": list(summaries.values())}))
         return
     rows = [
         (
             name_time(time_ms, session.timing.wall()),
-            each["cluster"] or "",
-            number(each["buckets"]),
-            number(each["files"]),
-            "" if each["damaged"] else size(each["bytes"]),
-            "damaged" if each["damaged"] else "" if each["complete"] else "not complete",
+            summary["cluster"] or "",
+            number(summary["buckets"]),
+            number(summary["files"]),
+            "" if summary["damaged"] else size(summary["bytes"]),
+            "damaged" if summary["damaged"] else "" if summary["complete"] else "not complete",
         )
-        for time_ms, each in found.items()
+        for time_ms, summary in summaries.items()
     ]
     print_table(("TIME", "CLUSTER", "BUCKETS", "FILES", "SIZE", ""), rows, "BUCKETS FILES SIZE")
 
 
-def _describe(folder: BackupRepository, time_ms: int) -> dict[str, Any]:
+def _describe(repo: BackupRepository, time_ms: int) -> dict[str, Any]:
     try:
-        snapshot = folder.read_snapshot(time_ms)
-        is_complete = pages.is_complete(folder, snapshot)
+        snapshot = repo.read_snapshot(time_ms)
+        is_complete = pages.is_complete(repo, snapshot)
     except BackupFileDamaged:
-        unknown = dict.fromkeys(("cluster", "buckets", "files", "bytes", "keep_s"))
-        return {"time": timestamp(time_ms), "complete": False, "damaged": True, **unknown}
-    totals = pages.add_up(folder, snapshot.buckets)
+        null_fields = dict.fromkeys(("cluster", "buckets", "files", "bytes", "keep_s"))
+        return {"time": timestamp(time_ms), "complete": False, "damaged": True, **null_fields}
+    totals = pages.add_up(repo, snapshot.buckets)
     return {
         "time": timestamp(time_ms),
         "complete": is_complete,
@@ -104,47 +104,53 @@ def check(session: Session, path: Path, as_json: bool) -> None:
     """
     now = session.timing.wall()
     warnings = Warnings()
-    damaged = set[int]()
-    incomplete = set[int]()
-    with open_to_read(path, ask_passphrase) as folder, Bar(session.timing, in_bytes=True) as bar:
-        times = require_snapshots(folder)
+    damaged_times = set[int]()
+    incomplete_times = set[int]()
+    with open_to_read(path, ask_passphrase) as repo, Bar(session.timing, in_bytes=True) as bar:
+        times = require_snapshots(repo)
         progress = BackupProgress(bar)
-        verify_blobs(folder, progress)
-        for time_ms, is_damage, text in find_faults(folder, times[::-1]):
-            (damaged if is_damage else incomplete).add(time_ms)
+        verify_blobs(repo, progress)
+        for time_ms, is_damage, message in find_faults(repo, times[::-1]):
+            (damaged_times if is_damage else incomplete_times).add(time_ms)
             if is_damage or time_ms == times[-1]:
-                kind = "newest" if time_ms == times[-1] else "older"
-                progress.count(kind, line=f"Snapshot of {name_time(time_ms, now)}: {text}")
-        files = [
-            *folder.damaged_headers(),
-            *(f"{STATES}/{snapshot_file_name(t)}" for t in sorted(damaged)),
+                category = "newest" if time_ms == times[-1] else "older"
+                progress.count(category, line=f"Snapshot of {name_time(time_ms, now)}: {message}")
+        damaged_files = [
+            *repo.damaged_headers(),
+            *(f"{STATES}/{snapshot_file_name(time_ms)}" for time_ms in sorted(damaged_times)),
         ]
-        missing = [f"{STATES}/{snapshot_file_name(each)}" for each in folder.list_missing()]
-        if folder.read_unfinished() is not None:
+        missing_files = [
+            f"{STATES}/{snapshot_file_name(time_ms)}" for time_ms in repo.list_missing()
+        ]
+        if repo.read_unfinished() is not None:
             warnings.add("The latest `dynamo backup make` has failed, or is still running.")
-    if older := [name_time(each, now) for each in sorted(incomplete - {times[-1]})]:
-        warnings.add(f"These older snapshots are not complete: {names(older)}.")
-    if progress.counts["corrupt"] and not damaged:
+    if older_names := [
+        name_time(time_ms, now) for time_ms in sorted(incomplete_times - {times[-1]})
+    ]:
+        warnings.add(f"These older snapshots are not complete: {names(older_names)}.")
+    if progress.counts["corrupt"] and not damaged_times:
         warnings.add("Blobs that no snapshot references are corrupt. Check this disk.")
     if as_json:
-        result = {
-            "ok": not (files or missing or progress.counts["newest"]),
+        report = {
+            "ok": not (damaged_files or missing_files or progress.counts["newest"]),
             "snapshots": len(times),
             "newest": timestamp(times[-1]),
-            "damaged": files + missing,
+            "damaged": damaged_files + missing_files,
             "warnings": warnings.texts,
         }
-        click.echo(json.dumps(result))
-    damage = f" Damaged: {names(files)}. Do not trust this disk." * bool(files)
-    if missing:
-        damage += f" Missing: {names(missing)}. {advise_on_missing(folder)}"
+        click.echo(json.dumps(report))
+    damage_note = f" Damaged: {names(damaged_files)}. Do not trust this disk." * bool(damaged_files)
+    if missing_files:
+        damage_note += f" Missing: {names(missing_files)}. {advise_on_missing(repo)}"
     if progress.counts["newest"]:
         raise Failure(
             "The newest snapshot cannot be fully restored. If the cluster still has the files, "
-            f"`dynamo backup make` reads them again.{damage}"
+            f"`dynamo backup make` reads them again.{damage_note}"
         )
-    if damage:
-        raise Failure(f"The newest {'remaining ' * bool(missing)}snapshot is intact.{damage}")
+    if damage_note:
+        raise Failure(
+            f"The newest {'remaining ' * bool(missing_files)}snapshot is intact.{damage_note}"
+        )
     say(
         f"The backup is intact: {format_count(len(times), 'snapshot')} in "
         f"{format_size(progress.counts['bytes'])}. The newest is from {name_time(times[-1], now)}."
@@ -171,18 +177,18 @@ def prune(session: Session, path: Path, keep: int | None, is_dry_run: bool, yes:
             confirm("Prune?", yes)
         return not is_dry_run
 
-    with open_to_prune(path, ask_passphrase) as folder:
-        if not is_dry_run and (missing := folder.list_missing()):
-            confirm(f"{describe_missing(folder, missing)} Delete their data permanently?", yes)
-            folder.delete_snapshots(missing)
-        newest = folder.read_newest()
-        pruner = Pruner(folder, int(session.timing.wall() * 1000))
-        usual_ms = KEEP_MS if newest is None else newest.keep_ms
-        pruner.prune(keep * 1000 if keep else usual_ms, usual_ms, approve)
+    with open_to_prune(path, ask_passphrase) as repo:
+        if not is_dry_run and (missing_times := repo.list_missing()):
+            confirm(f"{describe_missing(repo, missing_times)} Delete their data permanently?", yes)
+            repo.delete_snapshots(missing_times)
+        newest_snapshot = repo.read_newest()
+        pruner = Pruner(repo, int(session.timing.wall() * 1000))
+        usual_keep_ms = KEEP_MS if newest_snapshot is None else newest_snapshot.keep_ms
+        pruner.prune(keep * 1000 if keep else usual_keep_ms, usual_keep_ms, approve)
         if is_dry_run:
             say("Nothing was deleted, because this is a dry run.")
         elif not pruner.pruned:
-            if not folder.list_snapshots():
+            if not repo.list_snapshots():
                 confirm("There is no snapshot yet, so this deletes all saved data. Prune?", yes)
             pruner.collect_garbage()
             say("No snapshot has expired. A shorter --keep deletes more.")

@@ -96,41 +96,41 @@ def make(
 
     Only a complete backup prunes. Deleting much more than a regular run needs confirmation.
     """
-    with closing(BackupClient(session)) as link:
-        catalog = link.read_catalog()
-        with open_to_write(path, ask_passphrase) as folder:
+    with closing(BackupClient(session)) as client:
+        catalog = client.read_catalog()
+        with open_to_write(path, ask_passphrase) as repo:
             # Use the earlier clock, so that one fast clock cannot expire snapshots.
-            pruner = Pruner(folder, min(catalog.now_ms, int(session.timing.wall() * 1000)))
+            pruner = Pruner(repo, min(catalog.now_ms, int(session.timing.wall() * 1000)))
             job = _Job(
-                link, folder, catalog, pruner, keep or _Retention(), compare, new_cluster, yes
+                client, repo, catalog, pruner, keep or _Retention(), compare, new_cluster, yes
             )
             snapshot = job.run()
-            totals = pages.add_up(folder, snapshot.buckets)
+            totals = pages.add_up(repo, snapshot.buckets)
     if session.as_json:
-        result = {
+        report = {
             "time": timestamp(snapshot.time_ms),
             "complete": not job.unread,
-            "added": folder.added,
+            "added": repo.added,
             "files": totals.versions,
             "bytes": totals.size,
             "pruned": pruner.pruned,
             "freed": pruner.freed,
             "warnings": job.warnings.texts,
         }
-        click.echo(json.dumps(result))
+        click.echo(json.dumps(report))
     if job.unread:
         raise Failure(
             f"The backup is not complete: {job.unread} could not be read. Their earlier copies and "
             "everything else are saved, and no snapshot was pruned. Check `dynamo status`, and run "
             "the command again."
         )
-    kept = f"for {format_time(snapshot.keep_ms / 1000)}"
+    retention_phrase = f"for {format_time(snapshot.keep_ms / 1000)}"
     if job.blocker:
-        kept = "until the warning above is resolved"
+        retention_phrase = "until the warning above is resolved"
     say(
         f"Saved {format_count(len(snapshot.buckets), 'bucket')}: "
-        f"{name_amount(totals.versions, totals.size)}. New in {path}: {format_size(folder.added)}. "
-        f"Earlier snapshots are kept {kept}."
+        f"{name_amount(totals.versions, totals.size)}. New in {path}: {format_size(repo.added)}. "
+        f"Earlier snapshots are kept {retention_phrase}."
     )
     # A damaged backup fails the job. Pruning that only awaits a decision or a reader does not.
     if keep and job.blocker and job.blocker.exit_code not in (WRONG_USE, TRY_LATER):
@@ -161,37 +161,37 @@ class _Job:
         return self.pruner.warnings
 
     def run(self) -> BackupState:
-        folder = self.folder
-        previous = folder.read_newest()
-        has_garbage = folder.is_dirty()
+        repo = self.folder
+        previous_snapshot = repo.read_newest()
+        has_garbage = repo.is_dirty()
         self._check_setup()
         try:
             snapshot = self._save()
         except Failure as failure:
             if failure.code != DISK_FULL or not has_garbage or not self._collect_garbage():
                 raise
-            folder.added = 0
+            repo.added = 0
             has_garbage = False
             snapshot = self._save()
-        require_intact(folder, snapshot.time_ms)
-        if previous is not None:
-            self._warn_of_losses(previous, snapshot)
+        require_intact(repo, snapshot.time_ms)
+        if previous_snapshot is not None:
+            self._warn_of_losses(previous_snapshot, snapshot)
         if self.unread:
             return snapshot
         if not has_garbage:
-            folder.mark_clean()
+            repo.mark_clean()
         snapshot = self._prune(snapshot)
         self._report()
-        if folder.is_dirty():
+        if repo.is_dirty():
             self._collect_garbage()
         return snapshot
 
     def _check_setup(self) -> None:
         path = self.folder.path.resolve()
-        times = self.folder.list_snapshots()
-        if missing := self.folder.list_missing(times):
-            self.warnings.add(describe_missing(self.folder, missing))
-        elif not times:
+        snapshot_times = self.folder.list_snapshots()
+        if missing_times := self.folder.list_missing(snapshot_times):
+            self.warnings.add(describe_missing(self.folder, missing_times))
+        elif not snapshot_times:
             say(f"This is the first backup in {self.folder.path}. Store its passphrase elsewhere.")
         for parent in path.parents:
             if any(exists(parent / name, if_unknown=False) for name in _NODE_FILES):
@@ -200,10 +200,10 @@ class _Job:
                     "with that node. Move it to another disk."
                 )
         limit_ms = self.pruner.now_ms + CLOCK_SKEW_S * 1000
-        if future := [each for each in times if each > limit_ms]:
+        if future_times := [time_ms for time_ms in snapshot_times if time_ms > limit_ms]:
             self.warnings.add(
-                f"The snapshots from {snapshot_file_name(future[0])} on are dated in the future, "
-                "and so is this one. Check the clocks of this machine and the cluster. "
+                f"The snapshots from {snapshot_file_name(future_times[0])} on are dated in the "
+                "future, and so is this one. Check the clocks of this machine and the cluster. "
                 "If they are right, "
                 f"delete those files from {path / STATES}, run this command again, and then "
                 "`dynamo backup prune`."
@@ -239,28 +239,28 @@ class _Job:
 
     def _prune(self, snapshot: BackupState) -> BackupState:
         """Prune, and only then store a shorter retention in the snapshot."""
-        wanted = replace(snapshot, keep_ms=self.retention.ms or snapshot.keep_ms)
-        is_shorter = wanted.keep_ms < snapshot.keep_ms
+        updated_snapshot = replace(snapshot, keep_ms=self.retention.ms or snapshot.keep_ms)
+        is_shorter = updated_snapshot.keep_ms < snapshot.keep_ms
         try:
             if self.retention.ambiguity:
                 raise Failure(f"Nothing was pruned, because {self.retention.ambiguity}.", WRONG_USE)
-            if is_shorter or self.pruner.is_due(wanted.keep_ms):
-                self.pruner.prune(wanted.keep_ms, snapshot.keep_ms, self._approve)
+            if is_shorter or self.pruner.is_due(updated_snapshot.keep_ms):
+                self.pruner.prune(updated_snapshot.keep_ms, snapshot.keep_ms, self._approve)
             if is_shorter:
-                self.folder.write_snapshot(wanted, is_finished=True)
+                self.folder.write_snapshot(updated_snapshot, is_finished=True)
         except Failure as failure:
             self.warnings.add(failure.message)
             if is_shorter or failure.exit_code != TRY_LATER:
                 self.blocker = failure
             return snapshot
-        return wanted
+        return updated_snapshot
 
     def _approve(self, plan: PrunePlan) -> bool:
         if not plan.concern:
             return True
         self.warnings.add(f"{plan.summary} {plan.concern}")
-        can_ask = sys.stdin.isatty() and sys.stderr.isatty()
-        if self.is_confirmed or (can_ask and click.confirm("Prune?", err=True)):
+        is_interactive = sys.stdin.isatty() and sys.stderr.isatty()
+        if self.is_confirmed or (is_interactive and click.confirm("Prune?", err=True)):
             return True
         raise Failure(
             "Nothing was pruned, because that needs confirmation. Review the snapshots with "

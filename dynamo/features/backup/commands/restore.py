@@ -67,7 +67,7 @@ _RESULTS = (
 @with_yes
 @with_cluster
 def restore(
-    session: Session, path: Path, only: str | None, as_of: str | None, yes: bool, **chosen: Any
+    session: Session, path: Path, only: str | None, as_of: str | None, yes: bool, **flags: Any
 ) -> None:
     """Restore a whole cluster, a bucket or some files from a backup.
 
@@ -76,32 +76,32 @@ def restore(
     revoked since. The command can be repeated safely, and needs the admin token.
     """
     bucket, prefix = ("", "") if only is None else read_path(only)
-    options = RestoreOptions(bucket=bucket, prefix=prefix, **chosen)
+    options = RestoreOptions(bucket=bucket, prefix=prefix, **flags)
     if options.new_name and not bucket:
         raise Failure("--as requires a bucket name after DIR.", WRONG_USE)
-    with open_to_read(path, ask_passphrase) as folder, closing(BackupClient(session)) as link:
+    with open_to_read(path, ask_passphrase) as repo, closing(BackupClient(session)) as client:
         now = session.timing.wall()
-        snapshots = Snapshots(folder, _choose_snapshot(folder, as_of, options, now), now)
-        run = RestoreRun(link, snapshots, read_whole_catalog(link), options)
-        replaced = run.list_empty_conflicts()
-        _confirm_risks(run, replaced, yes or options.is_dry_run)
-        counts = run.run(replaced)
+        snapshots = Snapshots(repo, _choose_snapshot(repo, as_of, options, now), now)
+        run = RestoreRun(client, snapshots, read_whole_catalog(client), options)
+        empty_buckets = run.list_empty_conflicts()
+        _confirm_risks(run, empty_buckets, yes or options.is_dry_run)
+        counts = run.run(empty_buckets)
         if session.as_json:
-            click.echo(json.dumps({kind: counts[kind] for kind in _RESULTS}))
-        missing = _suggest_snapshots(snapshots, options, has_restored=bool(counts["restored"]))
+            click.echo(json.dumps({category: counts[category] for category in _RESULTS}))
+        problem = _suggest_snapshots(snapshots, options, has_restored=bool(counts["restored"]))
     _sum_up(counts, options)
-    if missing:
-        raise Failure(missing, NOT_THERE)
+    if problem:
+        raise Failure(problem, NOT_THERE)
 
 
-def _confirm_risks(run: RestoreRun, replaced: list[str], yes: bool) -> None:
+def _confirm_risks(run: RestoreRun, empty_buckets: list[str], yes: bool) -> None:
     """Confirm risky effects before changing anything. With `yes`, only print warnings."""
 
-    def ask(text: str) -> None:
+    def confirm_risk(warning: str) -> None:
         if run.options.is_dry_run:
-            warn(text)
+            warn(warning)
         else:
-            confirm(f"{text} Continue?", yes)
+            confirm(f"{warning} Continue?", yes)
 
     snapshots = run.snapshots
     access = run.access
@@ -111,7 +111,7 @@ def _confirm_risks(run: RestoreRun, replaced: list[str], yes: bool) -> None:
             f"ls` afterwards. Damaged: {names(list(map(snapshots.name, snapshots.unreadable)))}."
         )
     if (newer_ms := access.find_newer_copy()) is not None:
-        ask(
+        confirm_risk(
             "This backup is outdated: an earlier restore used a copy with a snapshot from "
             f"{snapshots.name(newer_ms)}. Keys and buckets created by this restore may get "
             "revoked secrets and permissions. Use the newer copy if possible."
@@ -122,21 +122,26 @@ def _confirm_risks(run: RestoreRun, replaced: list[str], yes: bool) -> None:
             "files are public to everybody who can reach it, until you set `access: keys`.",
             yes,
         )
-    if run.list_new_buckets() and (others := access.list_other_keys()):
+    if run.list_new_buckets() and (other_keys := access.list_other_keys()):
         warn(
             "These keys are not from the snapshot, but their policies or cluster-wide "
-            f"permissions also apply to the restored buckets: {names(others, len(others))}."
+            f"permissions also apply to the restored buckets: {names(other_keys, len(other_keys))}."
         )
-    if heirs := run.list_id_collisions():
-        ask(
-            f"The cluster has other keys with the ids of saved ones: {names(heirs, len(heirs))}. "
+    if colliding_keys := run.list_id_collisions():
+        confirm_risk(
+            f"The cluster has other keys with the ids of saved ones: "
+            f"{names(colliding_keys, len(colliding_keys))}. "
             "They get the access that ownership, bucket policies and ACLs give to these ids."
         )
-    if replaced:
-        ask(f"These empty buckets and their permissions will be replaced: {names(replaced)}.")
+    if empty_buckets:
+        confirm_risk(
+            f"These empty buckets and their permissions will be replaced: {names(empty_buckets)}."
+        )
     is_overwriting = run.options.overwrites and not run.options.is_dry_run
-    if is_overwriting and (differing := run.count_overwritten()):
-        ask(f"This permanently replaces {format_count(differing, 'file')}, even if newer.")
+    if is_overwriting and (file_count := run.count_overwritten()):
+        confirm_risk(
+            f"This permanently replaces {format_count(file_count, 'file')}, even if newer."
+        )
 
 
 def _suggest_snapshots(snapshots: Snapshots, options: RestoreOptions, *, has_restored: bool) -> str:
@@ -145,25 +150,27 @@ def _suggest_snapshots(snapshots: Snapshots, options: RestoreOptions, *, has_res
     Return an error message if the selected snapshot has none of the requested files, else "".
     """
     prefix = options.prefix
-    has_any = False
+    has_files = False
     is_elsewhere = False
-    saved = {each.bucket.name: each for each in snapshots.chosen.buckets}
-    every = sorted({*saved, *snapshots.list_earlier_buckets()})
-    for name in [options.bucket] if options.bucket else every:
-        if name in saved and snapshots.has_files(saved[name].indexes, prefix):
+    saved_buckets = {state.bucket.name: state for state in snapshots.chosen.buckets}
+    bucket_names = sorted({*saved_buckets, *snapshots.list_earlier_buckets()})
+    for name in [options.bucket] if options.bucket else bucket_names:
+        if name in saved_buckets and snapshots.has_files(saved_buckets[name].indexes, prefix):
             # A restore that changes nothing has probably missed the files that the user wants.
-            share = 0.5 if has_restored else 0
-            found, lost = snapshots.find_lost(saved[name], prefix, share) or (None, 0)
-            has_any = True
-            files = format_count(lost, "file")
-            text = f"An earlier snapshot has {files} in {name}/{prefix} that this one lacks."
+            min_share = 0.5 if has_restored else 0
+            snapshot_ms, lost_count = snapshots.find_lost(
+                saved_buckets[name], prefix, min_share
+            ) or (None, 0)
+            has_files = True
+            files = format_count(lost_count, "file")
+            message = f"An earlier snapshot has {files} in {name}/{prefix} that this one lacks."
         else:
-            text = f"This snapshot has no current file in {name}/{prefix}, but another one does."
-            found = snapshots.find_files(name, prefix)
-        if found is not None:
+            message = f"This snapshot has no current file in {name}/{prefix}, but another one does."
+            snapshot_ms = snapshots.find_files(name, prefix)
+        if snapshot_ms is not None:
             is_elsewhere = True
-            warn(f"{text} To restore that one, use --as-of '{snapshots.name(found)}'.")
-    if has_any:
+            warn(f"{message} To restore that one, use --as-of '{snapshots.name(snapshot_ms)}'.")
+    if has_files:
         return ""
     if is_elsewhere:
         return "The files are missing or deleted in this snapshot. Use the one named above."
@@ -176,14 +183,14 @@ def _sum_up(counts: Counter[str], options: RestoreOptions) -> None:
     """Print the summary. Raise `Failure` unless clients can read all saved files."""
     counts["restored"] += counts["overwritten"]
     nouns = {"restored": "file", "keys": "access key", "issuers": "issuer", "rules": "trust rule"}
-    done = name_counts(counts, **nouns) or "no file"
-    same = f" Already present: {name_counts(counts, same='file')}." * bool(counts["same"])
-    say(f"{'Would restore' if options.is_dry_run else 'Restored'} {done}.{same}")
+    summary = name_counts(counts, **nouns) or "no file"
+    present_note = f" Already present: {name_counts(counts, same='file')}." * bool(counts["same"])
+    say(f"{'Would restore' if options.is_dry_run else 'Restored'} {summary}.{present_note}")
     if not options.bucket:
         del counts["expired"]  # The saved cluster would have deleted these files by now too.
-    left = [
+    problems = [
         f"{amount} {reason}"
-        for kind, noun, reason in (
+        for category, noun, reason in (
             ("failed", "file", "could not be stored. Check `dynamo status`, and try again."),
             ("buckets", "bucket", "could not be restored."),
             ("differs", "file", "differed in the cluster. --overwrite replaces such files."),
@@ -194,14 +201,14 @@ def _sum_up(counts: Counter[str], options: RestoreOptions) -> None:
             ("damaged", "file", "could not be read from this snapshot."),
             ("gaps", "gap", "in the backup: the cluster could not be read when it was made."),
         )
-        if (amount := name_counts(counts, **{kind: noun}))
+        if (amount := name_counts(counts, **{category: noun}))
     ]
-    if left:
-        raise Failure(" ".join(["The restore is incomplete.", *left]))
+    if problems:
+        raise Failure(" ".join(["The restore is incomplete.", *problems]))
 
 
 def _find_misdated(
-    folder: BackupRepository, times: list[int], last_ms: int, now: float
+    repo: BackupRepository, times: list[int], last_ms: int, now: float
 ) -> Iterator[int]:
     """Yield the snapshots that are dated in the future, but were made by `last_ms`.
 
@@ -210,17 +217,17 @@ def _find_misdated(
     future_ms = (now + CLOCK_SKEW_S) * 1000
     if last_ms <= future_ms < times[-1]:
         say("Warning: Some snapshots are dated in the future. `dynamo backup ls` lists them.")
-        for time_ms in (each for each in times if each > future_ms):
+        for time_ms in (snapshot_ms for snapshot_ms in times if snapshot_ms > future_ms):
             with suppress(BackupFileDamaged):
-                if folder.read_snapshot(time_ms).catalog.now_ms <= last_ms:
+                if repo.read_snapshot(time_ms).catalog.now_ms <= last_ms:
                     yield time_ms
 
 
 def _choose_snapshot(
-    folder: BackupRepository, as_of: str | None, options: RestoreOptions, now: float
+    repo: BackupRepository, as_of: str | None, options: RestoreOptions, now: float
 ) -> BackupState:
     """Select the snapshot to restore, and print which one it is."""
-    times = require_snapshots(folder)
+    times = require_snapshots(repo)
     bucket = options.bucket
     if as_of is not None:
         try:
@@ -231,25 +238,28 @@ def _choose_snapshot(
             refuse_ambiguous_minutes(as_of)
         except ValueError as error:
             warn(f"--as-of {as_of!r} is read as minutes, but {error}.")
-        last_ms = max([last_ms, *_find_misdated(folder, times, last_ms, now)])
+        last_ms = max([last_ms, *_find_misdated(repo, times, last_ms, now)])
         if last_ms < times[0]:
             raise Failure(f"The oldest snapshot is from {name_time(times[0], now)}.", NOT_THERE)
         times = [time_ms for time_ms in times if time_ms <= last_ms]
-    newest = name_time(times[-1], now)
-    why = ""
+    newest_name = name_time(times[-1], now)
+    reason = ""
     for time_ms in reversed(times):
         try:
-            state = folder.read_snapshot(time_ms)
+            snapshot = repo.read_snapshot(time_ms)
         except BackupFileDamaged:
-            why = why or f"The snapshot of {newest} is damaged."
+            reason = reason or f"The snapshot of {newest_name} is damaged."
             continue
-        if bucket and all(saved.bucket.name != bucket for saved in state.buckets):
-            why = why or f"The snapshot of {newest} has no bucket named {bucket!r}."
-        elif why:
+        if bucket and all(state.bucket.name != bucket for state in snapshot.buckets):
+            reason = reason or f"The snapshot of {newest_name} has no bucket named {bucket!r}."
+        elif reason:
             advice = f"To restore the last suitable one, add --as-of '{name_time(time_ms, now)}'."
-            raise Failure(f"{why} {advice}", NOT_THERE)
+            raise Failure(f"{reason} {advice}", NOT_THERE)
         else:
-            buckets = format_count(len(state.buckets), "bucket")
-            say(f"Using the snapshot of {state.catalog.cluster} from {newest}, with {buckets}.")
-            return state
-    raise Failure(f"{why} No earlier one is suitable.", NOT_THERE)
+            buckets = format_count(len(snapshot.buckets), "bucket")
+            say(
+                f"Using the snapshot of {snapshot.catalog.cluster} from {newest_name}, "
+                f"with {buckets}."
+            )
+            return snapshot
+    raise Failure(f"{reason} No earlier one is suitable.", NOT_THERE)

@@ -71,24 +71,24 @@ class BucketSaver:
     def save(self, after_page: Callable[[], None]) -> None:
         """Save all pages, and call `after_page` after each. Raises `Failure`."""
 
-        def work(item: tuple[int, PageEntry | _Listed]) -> None:
-            number, wanted = item
-            if isinstance(wanted, PageEntry):
-                self.progress.advance(wanted.size)
-            self._add(number, wanted if isinstance(wanted, PageEntry) else self._save_page(wanted))
+        def process_page(task: tuple[int, PageEntry | _Listed]) -> None:
+            page_number, page = task
+            if isinstance(page, PageEntry):
+                self.progress.advance(page.size)
+            self._add(page_number, page if isinstance(page, PageEntry) else self._save_page(page))
             after_page()
 
-        work_on(enumerate(self._plan()), lambda: work, THREADS)
+        work_on(enumerate(self._plan()), lambda: process_page, THREADS)
 
     def write_indexes(self) -> tuple[StoredPiece, ...]:
         """Write and return the indexes for the contiguous run of finished pages."""
         with self._lock:
-            last = [pages.write_index(self.folder, self._pages)] if self._pages else []
-            return (*self._indexes, *last)
+            last_index = [pages.write_index(self.folder, self._pages)] if self._pages else []
+            return (*self._indexes, *last_index)
 
-    def _add(self, number: int, page: PageEntry | None) -> None:
+    def _add(self, page_number: int, page: PageEntry | None) -> None:
         with self._lock:
-            self._waiting[number] = page
+            self._waiting[page_number] = page
             while self._next in self._waiting:
                 self._pages += filter(None, [self._waiting.pop(self._next)])
                 self._next += 1
@@ -100,11 +100,11 @@ class BucketSaver:
         """Yield the previous snapshot's unchanged pages, and new listings for other key ranges."""
         if not self.earlier:
             yield from self._list("", None, {})
-        earlier = chain(pages.list_pages(self.folder, self.earlier), [None])
-        for found, following in pairwise(earlier):
-            assert found is not None
-            after, page = found
-            until = None if following is None else page.last
+        previous_pages = chain(pages.list_pages(self.folder, self.earlier), [None])
+        for bounded_page, next_page in pairwise(previous_pages):
+            assert bounded_page is not None
+            after, page = bounded_page
+            until = None if next_page is None else page.last
             if self._is_reusable(page, after, until):
                 yield page
             else:
@@ -123,52 +123,68 @@ class BucketSaver:
             records = pages.read_page(self.folder, page, "")
         except BackupFileDamaged:
             return {}
-        lacking = {piece for piece in blobs_of(records) if not self.folder.has(piece)}
-        return {r.name: r for r in records if not lacking or lacking.isdisjoint(blobs_of([r]))}
+        missing_blobs = {piece for piece in blobs_of(records) if not self.folder.has(piece)}
+        return {
+            r.name: r
+            for r in records
+            if not missing_blobs or missing_blobs.isdisjoint(blobs_of([r]))
+        }
 
-    def _list(self, after: str, until: str | None, earlier: Records) -> Iterator[_Listed]:
+    def _list(self, after: str, until: str | None, previous_records: Records) -> Iterator[_Listed]:
         for records in cut_pages(self.link.list_records(self.bucket, after, until)):
-            yield _Listed(after, records, earlier)
+            yield _Listed(after, records, previous_records)
             after = records[-1].name
 
-    def _save_page(self, listed: _Listed) -> PageEntry | None:
+    def _save_page(self, listing: _Listed) -> PageEntry | None:
         """Store a page with its contents. Return None if all its files were deleted meanwhile."""
-        records = listed.records
-        last = listed.records[-1].name
-        kept = [r for each in records if (r := _reuse(each, listed.earlier)) is not None]
-        thin = snapshots.thin_bundles(kept)
-        done = {r.name: r for r in kept if not thin or thin.isdisjoint(blobs_of([r]))}
-        self.progress.advance(sum(record.size for record in done.values()))
+        records = listing.records
+        last_key = listing.records[-1].name
+        reusable = [r for record in records if (r := _reuse(record, listing.earlier)) is not None]
+        thin_bundles = snapshots.thin_bundles(reusable)
+        saved_records = {
+            r.name: r
+            for r in reusable
+            if not thin_bundles or thin_bundles.isdisjoint(blobs_of([r]))
+        }
+        self.progress.advance(sum(record.size for record in saved_records.values()))
         for attempt in range(1, ATTEMPTS + 1):
-            read = self._read([record for record in records if record.name not in done])
-            done |= {record.name: record for record in read if record.versions}
-            problems = {record.name: record.problem for record in read if record.problem}
+            fetched_records = self._read(
+                [record for record in records if record.name not in saved_records]
+            )
+            saved_records |= {record.name: record for record in fetched_records if record.versions}
+            problems = {record.name: record.problem for record in fetched_records if record.problem}
             # If a version was deleted, a newer one may have been written since the listing.
-            is_stale = any(not r.versions and r.version_id != NULL for r in read)
+            is_stale = any(not r.versions and r.version_id != NULL for r in fetched_records)
             if attempt == ATTEMPTS or not (problems or is_stale):
                 break
             if problems:
                 self.link.pause(attempt)
-            records = list(self.link.list_records(self.bucket, listed.after, last))
+            records = list(self.link.list_records(self.bucket, listing.after, last_key))
         for record in records:
-            if why := problems.get(record.name):
+            if problem := problems.get(record.name):
                 # The last snapshot may have the only copy.
-                before = listed.earlier.get(record.name, replace(record, versions=()))
-                done[record.name] = replace(before, problem=why)
-                self.progress.count("gaps", line=f"{name_record(self.bucket.name, record)}: {why}")
-        saved = [done[record.name] for record in records if record.name in done]
-        return pages.write_page(self.folder, saved) if saved else None
+                previous_record = listing.earlier.get(record.name, replace(record, versions=()))
+                saved_records[record.name] = replace(previous_record, problem=problem)
+                self.progress.count(
+                    "gaps", line=f"{name_record(self.bucket.name, record)}: {problem}"
+                )
+        page_records = [
+            saved_records[record.name] for record in records if record.name in saved_records
+        ]
+        return pages.write_page(self.folder, page_records) if page_records else None
 
     def _read(self, records: list[SavedRecord]) -> list[SavedRecord]:
         """Read these records from the cluster, and save their chunks."""
-        found: list[SavedRecord] = []
-        for at in range(0, len(records), RECORDS_MAX):
-            names = [(record.key, record.version_id) for record in records[at : at + RECORDS_MAX]]
-            wanted = RecordsWanted(self.bucket.name, self.bucket.id, names)
-            read = self.link.ask("records", wanted, list[SavedRecord])
-            self.progress.advance(sum(v.size for r in read for v in r.versions if not v.chunks))
-            found += map(self._with_chunks, read)
-        return found
+        saved_records: list[SavedRecord] = []
+        for start in range(0, len(records), RECORDS_MAX):
+            names = [
+                (record.key, record.version_id) for record in records[start : start + RECORDS_MAX]
+            ]
+            request = RecordsWanted(self.bucket.name, self.bucket.id, names)
+            batch = self.link.ask("records", request, list[SavedRecord])
+            self.progress.advance(sum(v.size for r in batch for v in r.versions if not v.chunks))
+            saved_records += map(self._with_chunks, batch)
+        return saved_records
 
     def _with_chunks(self, record: SavedRecord) -> SavedRecord:
         try:
@@ -186,51 +202,56 @@ class BucketSaver:
     def _save_chunks(self, record: SavedRecord, version: SavedVersion) -> None:
         """Download the chunks that the backup lacks, with one request per contiguous run."""
         start = 0
-        coming = set[StoredPiece]()
+        seen_chunks = set[StoredPiece]()
 
-        def is_new(chunk: StoredPiece) -> bool:
-            is_repeated = chunk in coming
-            coming.add(chunk)
+        def claim_download(chunk: StoredPiece) -> bool:
+            is_repeated = chunk in seen_chunks
+            seen_chunks.add(chunk)
             return not is_repeated and not self.folder.has(chunk)
 
-        for is_wanted, row in groupby(version.chunks, is_new):
-            chunks = list(row)
+        for is_missing, run in groupby(version.chunks, claim_download):
+            chunks = list(run)
             stop = start + sum(chunk.size for chunk in chunks)
-            if is_wanted:
+            if is_missing:
                 self._download_run(record, version, chunks, start, stop)
             else:
                 self.progress.advance(stop - start)
             start = stop
 
     def _download_run(
-        self, record: SavedRecord, version: SavedVersion, row: list[StoredPiece], at: int, stop: int
+        self,
+        record: SavedRecord,
+        version: SavedVersion,
+        chunks: list[StoredPiece],
+        offset: int,
+        stop: int,
     ) -> None:
-        """Download consecutive chunks from byte offset `at`, resuming truncated responses."""
-        taken = 0
+        """Download consecutive chunks from byte offset `offset`, resuming truncated responses."""
+        stored_count = 0
 
-        def take(chunk: StoredPiece, data: bytes) -> None:
-            nonlocal taken, at
+        def store_chunk(chunk: StoredPiece, data: bytes) -> None:
+            nonlocal stored_count, offset
             if self.folder.put(data) != chunk:
                 raise Failure("The downloaded content failed its checksum.")
-            taken = taken + 1
-            at = at + chunk.size
+            stored_count = stored_count + 1
+            offset = offset + chunk.size
             self.progress.advance(chunk.size)
 
-        names = self.bucket.name, self.bucket.id, record.key, record.version_id
-        while (before := at) < stop:
-            wanted = ContentWanted(*names, version.stamp, version.etag, at, stop)
-            self.link.read_content(wanted, row[taken:], take)
-            if at == before:
+        record_ref = self.bucket.name, self.bucket.id, record.key, record.version_id
+        while (previous_offset := offset) < stop:
+            request = ContentWanted(*record_ref, version.stamp, version.etag, offset, stop)
+            self.link.read_content(request, chunks[stored_count:], store_chunk)
+            if offset == previous_offset:
                 raise Failure("The node's response was truncated.")
 
 
-def _reuse(listed: SavedRecord, earlier: Records) -> SavedRecord | None:
+def _reuse(record: SavedRecord, previous_records: Records) -> SavedRecord | None:
     """Attach already saved content to a listed record. Return None if any is missing."""
-    before = earlier.get(listed.name)
-    if before is None or listed.problem:
+    previous_record = previous_records.get(record.name)
+    if previous_record is None or record.problem:
         return None
-    known = {version.content_id: version for version in before.versions}
+    saved_versions = {version.content_id: version for version in previous_record.versions}
     with suppress(KeyError):
-        versions = tuple([v.with_content_of(known[v.content_id]) for v in listed.versions])
-        return replace(listed, versions=versions)
+        versions = tuple([v.with_content_of(saved_versions[v.content_id]) for v in record.versions])
+        return replace(record, versions=versions)
     return None

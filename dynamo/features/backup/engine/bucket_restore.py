@@ -72,16 +72,20 @@ class BucketRestorer:
         name = self.saved.bucket.name
         if self.saved.problem:
             self.progress.count("gaps", line=check.describe_gap(name, self.saved.problem))
-        indexes, damaged = pages.split_indexes(self.snapshots.folder, self.saved.indexes)
-        for file in damaged:
+        indexes, damaged_files = pages.split_indexes(self.snapshots.folder, self.saved.indexes)
+        for file in damaged_files:
             advice = self.snapshots.advise_on_list(name)
             self.progress.count("damaged", line=f"{check.describe_lost_index(name, file)} {advice}")
-        wanted = (
+        matching_pages = (
             (after, page)
             for after, page in pages.list_pages(self.snapshots.folder, indexes)
             if page.last >= self.prefix and after[: len(self.prefix)] <= self.prefix
         )
-        work_on(wanted, lambda: lambda found: self._send_page(*found), THREADS)
+        work_on(
+            matching_pages,
+            lambda: lambda bounds_and_page: self._send_page(*bounds_and_page),
+            THREADS,
+        )
 
     def _send_page(self, after: str, page: PageEntry) -> None:
         name = self.saved.bucket.name
@@ -92,52 +96,59 @@ class BucketRestorer:
             line = f"{check.describe_lost_page(name, page)} {advice}"
             self.progress.count("damaged", page.versions, line)
             return
-        wanted = {record.name: record for record in records if record.key.startswith(self.prefix)}
-        held = self._list(self.target, after, page, wanted)
-        if shared := {n: r for n, r in wanted.items() if any(map(acl_of, r.versions))}:
-            original = self._list(self.original, after, page, shared)
+        saved_records = {
+            record.name: record for record in records if record.key.startswith(self.prefix)
+        }
+        cluster_versions = self._list(self.target, after, page, saved_records)
+        if acl_records := {n: r for n, r in saved_records.items() if any(map(acl_of, r.versions))}:
+            original_versions = self._list(self.original, after, page, acl_records)
             if self.is_private_copy:
-                shared = {n: self._make_private(r, held.get(n, ())) for n, r in shared.items()}
-            wanted |= self._restrict_acls(shared, held, original)
-        present = [
+                acl_records = {
+                    n: self._make_private(r, cluster_versions.get(n, ()))
+                    for n, r in acl_records.items()
+                }
+            saved_records |= self._restrict_acls(acl_records, cluster_versions, original_versions)
+        present_records = [
             record
-            for record in wanted.values()
-            if held.get(record.name)
-            and missing_versions(record.versions, held[record.name]) is not None
+            for record in saved_records.values()
+            if cluster_versions.get(record.name)
+            and missing_versions(record.versions, cluster_versions[record.name]) is not None
         ]
-        unreadable = self._find_unreadable(present) if self.verifies else {}
-        small = []
+        repairs = self._find_unreadable(present_records) if self.verifies else {}
+        small_records = []
         read_bundle = lru_cache(maxsize=4)(self.snapshots.folder.get)
-        for record in wanted.values():
-            if not self._is_to_send(record, held.get(record.name, ()), record.name in unreadable):
+        for record in saved_records.values():
+            if not self._is_to_send(
+                record, cluster_versions.get(record.name, ()), record.name in repairs
+            ):
                 continue
             try:
                 record = _with_bodies(record, read_bundle)
-                if record.name in unreadable:
-                    self._store([record], {record.name: unreadable[record.name]})
+                if record.name in repairs:
+                    self._store([record], {record.name: repairs[record.name]})
                 elif any(v.chunks or PARTS_META in v.meta for v in record.versions):
                     self._store([record], {})
                 else:
-                    small.append(record)
+                    small_records.append(record)
             except BackupFileDamaged:
                 self._count(
                     record, "damaged", check.DAMAGED_CONTENT + self._advise(record, "damaged")
                 )
-        for at in range(0, len(small), RECORDS_MAX):
-            self._store(small[at : at + RECORDS_MAX], {})
+        for start in range(0, len(small_records), RECORDS_MAX):
+            self._store(small_records[start : start + RECORDS_MAX], {})
 
     def _list(
         self, bucket: SavedBucket | None, after: str, page: PageEntry, names: Container[str]
     ) -> _Listed:
-        listed = self.link.list_records(bucket, after, page.last) if bucket else ()
-        return {record.name: record.versions for record in listed if record.name in names}
+        records = self.link.list_records(bucket, after, page.last) if bucket else ()
+        return {record.name: record.versions for record in records if record.name in names}
 
-    def _make_private(self, record: SavedRecord, held: tuple[SavedVersion, ...]) -> SavedRecord:
+    def _make_private(self, record: SavedRecord, existing: tuple[SavedVersion, ...]) -> SavedRecord:
         """Remove anonymous access from a record, unless the copy has already published it."""
-        published = {each.etag for each in held if make_version_private(each) != each}
+        public_etags = {v.etag for v in existing if make_version_private(v) != v}
         versions = tuple(
-            each if each.etag in published else make_version_private(each)
-            for each in record.versions
+            version if version.etag in public_etags else make_version_private(version)
+            for version in record.versions
         )
         if versions != record.versions:
             self.progress.count("made private")
@@ -147,20 +158,24 @@ class BucketRestorer:
         self, records: dict[str, SavedRecord], *listings: _Listed
     ) -> dict[str, SavedRecord]:
         """Return records without the grants that a later snapshot or the cluster has removed."""
-        later = self.snapshots.find_later_versions(self.saved.bucket, list(records.values()))
+        later_versions = self.snapshots.find_later_versions(
+            self.saved.bucket, list(records.values())
+        )
         owner = (self.target or self.saved.bucket).properties.get("owner", "")
-        found = {}
+        restricted_records = {}
         for name, record in records.items():
-            others = later[name] + [each for listed in listings for each in listed.get(name, ())]
-            versions = tuple(restrict_acl(each, others, owner) for each in record.versions)
-            if versions != tuple(restrict_acl(each, (), owner) for each in record.versions):
+            other_versions = later_versions[name] + [
+                v for listing in listings for v in listing.get(name, ())
+            ]
+            versions = tuple(restrict_acl(v, other_versions, owner) for v in record.versions)
+            if versions != tuple(restrict_acl(version, (), owner) for version in record.versions):
                 self._count(record, "restricted", _RESTRICTED)
-            found[name] = replace(record, versions=versions)
-        return found
+            restricted_records[name] = replace(record, versions=versions)
+        return restricted_records
 
-    def _advise(self, record: SavedRecord, kind: str) -> str:
+    def _advise(self, record: SavedRecord, category: str) -> str:
         """Suggest another snapshot that has this record, unless such messages are suppressed."""
-        if self.progress.counts[f"{kind} lines"] > NAMED_MAX:
+        if self.progress.counts[f"{category} lines"] > NAMED_MAX:
             return ""
         return " " + self.snapshots.advise_on(self.saved.bucket.name, record.name)
 
@@ -168,31 +183,31 @@ class BucketRestorer:
         return find_unreadable(self.link, self.target, records) if self.target else {}
 
     def _is_to_send(
-        self, record: SavedRecord, held: tuple[SavedVersion, ...], is_unreadable: bool
+        self, record: SavedRecord, cluster_versions: tuple[SavedVersion, ...], is_unreadable: bool
     ) -> bool:
         """Return True if a record must be uploaded. Otherwise count its outcome."""
         if record.problem:
             name = name_record(self.saved.bucket.name, record)
             advice = "" if record.versions else self._advise(record, "gaps")
             self.progress.count("gaps", line=check.describe_gap(name, record.problem) + advice)
-        missing = missing_versions(record.versions, held)
-        if missing is None and not self.overwrites:
+        missing_indexes = missing_versions(record.versions, cluster_versions)
+        if missing_indexes is None and not self.overwrites:
             self._count(record, "differs", _DIFFERS)
-        elif missing == [] and not is_unreadable:
+        elif missing_indexes == [] and not is_unreadable:
             self._count(record, "same")
         elif not self.is_dry_run:
             return True
-        elif missing is None:
+        elif missing_indexes is None:
             self._count(record, "overwritten", "The backup would replace it.")
         else:
             self._count(record, "restored")
         self.progress.advance(record.size)
         return False
 
-    def _count(self, record: SavedRecord, kind: str, reason: str = "") -> None:
+    def _count(self, record: SavedRecord, category: str, reason: str = "") -> None:
         bucket = self.target or self.saved.bucket
         line = reason and f"{name_record(bucket.name, record)}: {reason}"
-        self.progress.count(kind, len(record.versions), line)
+        self.progress.count(category, len(record.versions), line)
 
     def _store(self, records: list[SavedRecord], repairs: dict[str, list[int]]) -> None:
         """Upload records, retrying failures. Raises `BackupFileDamaged`."""
@@ -206,15 +221,15 @@ class BucketRestorer:
                 if failure.ends_all or failure.exit_code == NOT_ALLOWED:
                     raise
                 outcomes = [RecordOutcome("failed", failure.message)] * len(records)
-            failed = []
+            failed_records = []
             for record, result in zip(records, outcomes, strict=True):
                 if result.outcome == "failed" and attempt < ATTEMPTS:
-                    failed.append(record)
+                    failed_records.append(record)
                 else:
                     reason = _DIFFERS if result.outcome == "differs" else result.reason
                     self._count(record, result.outcome, reason)
                     self.progress.advance(sum(v.size for v in record.versions if not v.chunks))
-            if not (records := failed):
+            if not (records := failed_records):
                 return
             self.link.pause(attempt)
 
@@ -222,7 +237,7 @@ class BucketRestorer:
         self, records: list[SavedRecord], repairs: dict[str, list[int]]
     ) -> list[RecordOutcome]:
         assert self.target is not None
-        sent = []
+        wire_records = []
         spans = list[tuple[SavedVersion, int]]()
         for record in records:
             versions = []
@@ -231,53 +246,55 @@ class BucketRestorer:
                 versions.append(replace(version, chunks=(), upload_id=upload_id))
                 if version.chunks:
                     spans.append((version, version.size - version.size % SEGMENT_BYTES))
-            sent.append(replace(record, versions=tuple(versions), problem=""))
+            wire_records.append(replace(record, versions=tuple(versions), problem=""))
 
-        def contents() -> Iterator[bytes]:
+        def read_contents() -> Iterator[bytes]:
             for version, start in spans:
                 yield from self._read(version.chunks, start, version.size)
 
         request = protocol.RecordsToRestore(
-            self.target.name, self.target.id, sent, self.overwrites, repairs
+            self.target.name, self.target.id, wire_records, self.overwrites, repairs
         )
         size = sum(version.size - start for version, start in spans)
-        return list(self.link.ask("files", request, list[RecordOutcome], contents, size))
+        return list(self.link.ask("files", request, list[RecordOutcome], read_contents, size))
 
     def _send_segments(self, record: SavedRecord, version: SavedVersion) -> str:
         """Upload a large file's missing full-size segments, and return the upload id."""
         if version.size < SEGMENT_BYTES:
             return ""
         assert self.target is not None
-        names = self.target.name, self.target.id, record.key
+        file_ref = self.target.name, self.target.id, record.key
         content_name = blake3(repr((record.version_id, version.content_id)).encode()).hexdigest(16)
-        wanted = protocol.UploadWanted(*names, content_name)
-        upload: protocol.SegmentUpload = self.link.ask("uploads", wanted, protocol.SegmentUpload)
+        request = protocol.UploadWanted(*file_ref, content_name)
+        upload: protocol.SegmentUpload = self.link.ask("uploads", request, protocol.SegmentUpload)
         for number in range(1, version.size // SEGMENT_BYTES + 1):
             if number in upload.numbers:
                 self.progress.advance(SEGMENT_BYTES)
                 continue
             stop = number * SEGMENT_BYTES
             contents = partial(self._read, version.chunks, stop - SEGMENT_BYTES, stop)
-            segment = protocol.SegmentToStore(*names, upload.id, number)
+            segment = protocol.SegmentToStore(*file_ref, upload.id, number)
             self.link.ask("segments", segment, None, contents, SEGMENT_BYTES)
         return upload.id
 
     def _read(self, chunks: tuple[StoredPiece, ...], start: int, stop: int) -> Iterable[bytes]:
         """Yield a byte range of a file from its chunks in the backup."""
-        for chunk, end in zip(chunks, accumulate(chunk.size for chunk in chunks), strict=True):
-            if (begin := end - chunk.size) >= stop:
+        for chunk, chunk_stop in zip(
+            chunks, accumulate(chunk.size for chunk in chunks), strict=True
+        ):
+            if (offset := chunk_stop - chunk.size) >= stop:
                 return
-            if end > start:
-                data = self.snapshots.folder.get(chunk)[max(start - begin, 0) : stop - begin]
+            if chunk_stop > start:
+                data = self.snapshots.folder.get(chunk)[max(start - offset, 0) : stop - offset]
                 yield data
                 self.progress.advance(len(data))
 
 
-def _with_bodies(record: SavedRecord, read: Callable[[StoredPiece], bytes]) -> SavedRecord:
+def _with_bodies(record: SavedRecord, read_bundle: Callable[[StoredPiece], bytes]) -> SavedRecord:
     versions = (
         version
         if (part := version.bundled) is None
-        else replace(version, body=read(part.bundle)[part.start : part.stop], bundled=None)
+        else replace(version, body=read_bundle(part.bundle)[part.start : part.stop], bundled=None)
         for version in record.versions
     )
     return replace(record, versions=tuple(versions))

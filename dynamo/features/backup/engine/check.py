@@ -22,80 +22,82 @@ from dynamo.features.backup.rules.snapshots import (
 DAMAGED_CONTENT = "Its content in the backup is damaged or missing."
 
 
-def verify_blobs(folder: BackupRepository, progress: BackupProgress) -> None:
+def verify_blobs(repo: BackupRepository, progress: BackupProgress) -> None:
     """Read and verify all blobs, marking the damaged ones."""
 
-    def read(found: tuple[str, int]) -> None:
+    def verify_blob(blob: tuple[str, int]) -> None:
         try:
-            folder.read_blob(found[0])
+            repo.read_blob(blob[0])
         except BackupFileDamaged:
             progress.count("corrupt")
-        progress.advance(found[1])
-        progress.count("bytes", found[1])
+        progress.advance(blob[1])
+        progress.count("bytes", blob[1])
 
-    progress.expect(sum(size for _, size in folder.list_blobs()))
+    progress.expect(sum(size for _, size in repo.list_blobs()))
     progress.begin("Reading")
-    work_on(folder.list_blobs(), lambda: read, THREADS)
+    work_on(repo.list_blobs(), lambda: verify_blob, THREADS)
 
 
-def require_intact(folder: BackupRepository, time_ms: int) -> None:
+def require_intact(repo: BackupRepository, time_ms: int) -> None:
     """Raise `Failure` unless a snapshot's file lists are readable and all its blobs exist."""
-    for _, is_damage, text in find_faults(folder, [time_ms]):
+    for _, is_damage, message in find_faults(repo, [time_ms]):
         if is_damage:
             raise Failure(
                 f"The snapshot {snapshot_file_name(time_ms)} is damaged, so nothing was pruned. "
-                f"{text} Run `dynamo backup check`, then `dynamo backup make`."
+                f"{message} Run `dynamo backup check`, then `dynamo backup make`."
             )
 
 
-def find_faults(folder: BackupRepository, times: list[int]) -> Iterator[tuple[int, bool, str]]:
+def find_faults(repo: BackupRepository, times: list[int]) -> Iterator[tuple[int, bool, str]]:
     """Yield (snapshot time, is_damage, message) for each fault in these snapshots.
 
     `is_damage` is False for data that could not be read from the cluster during the backup.
     """
-    with closing(pages.NameSet()) as verified:
+    with closing(pages.NameSet()) as intact_pages:
         for time_ms in times:
             try:
-                for is_damage, text in _check_snapshot(
-                    folder, folder.read_snapshot(time_ms), verified
+                for is_damage, message in _check_snapshot(
+                    repo, repo.read_snapshot(time_ms), intact_pages
                 ):
-                    yield time_ms, is_damage, text
+                    yield time_ms, is_damage, message
             except BackupFileDamaged as error:
                 yield time_ms, True, f"{error} is damaged."
 
 
 def _check_snapshot(
-    folder: BackupRepository, state: BackupState, verified: pages.NameSet
+    repo: BackupRepository, snapshot: BackupState, intact_pages: pages.NameSet
 ) -> Iterator[tuple[bool, str]]:
-    """Yield one snapshot's faults. `verified` caches intact pages shared between snapshots."""
-    if not all(map(folder.has, list_pieces(state.catalog))):
+    """Yield one snapshot's faults. `intact_pages` caches intact pages shared between snapshots."""
+    if not all(map(repo.has, list_pieces(snapshot.catalog))):
         yield True, "A part of the list of revoked keys and permissions is damaged or missing."
-    for saved in state.buckets:
-        name = saved.bucket.name
-        if saved.problem:
-            yield False, describe_gap(name, saved.problem)
-        indexes, damaged = pages.split_indexes(folder, saved.indexes)
-        for file in damaged:
+    for state in snapshot.buckets:
+        name = state.bucket.name
+        if state.problem:
+            yield False, describe_gap(name, state.problem)
+        indexes, damaged_files = pages.split_indexes(repo, state.indexes)
+        for file in damaged_files:
             yield True, describe_lost_index(name, file)
-        for after, page in pages.list_pages(folder, indexes):
-            if (file := folder.file_of(page.piece)) not in verified:
-                faults = list(_check_page(folder, name, after, page))
+        for after, page in pages.list_pages(repo, indexes):
+            if (file := repo.file_of(page.piece)) not in intact_pages:
+                faults = list(_check_page(repo, name, after, page))
                 yield from faults
                 if not faults:
-                    verified.add(file)
+                    intact_pages.add(file)
 
 
 def _check_page(
-    folder: BackupRepository, bucket: str, after: str, page: PageEntry
+    repo: BackupRepository, bucket: str, after: str, page: PageEntry
 ) -> Iterator[tuple[bool, str]]:
     try:
-        lacking = {piece for piece in pages.read_references(folder, page) if not folder.has(piece)}
-        records = pages.read_page(folder, page, after) if lacking or page.gaps else []
+        missing_blobs = {
+            piece for piece in pages.read_references(repo, page) if not repo.has(piece)
+        }
+        records = pages.read_page(repo, page, after) if missing_blobs or page.gaps else []
     except BackupFileDamaged:
         yield True, describe_lost_page(bucket, page)
         return
     for record in records:
-        if not lacking.isdisjoint(blobs_of([record])):
+        if not missing_blobs.isdisjoint(blobs_of([record])):
             yield True, f"{name_record(bucket, record)}: {DAMAGED_CONTENT}"
         elif record.problem:
             yield False, describe_gap(name_record(bucket, record), record.problem)
@@ -111,5 +113,5 @@ def describe_lost_index(bucket: str, file: str) -> str:
 
 
 def describe_lost_page(bucket: str, page: PageEntry) -> str:
-    last = page.last.partition("\0")[0]
-    return f"{bucket}: The list of {page.versions:,} files up to {last} is damaged or missing."
+    last_key = page.last.partition("\0")[0]
+    return f"{bucket}: The list of {page.versions:,} files up to {last_key} is damaged or missing."

@@ -49,16 +49,16 @@ class BackupClient:
         """Back off after `attempts` failed attempts."""
         self.timing.sleep(backoff(attempts - 1, PAUSE_S))
 
-    def read_catalog(self, known: frozenset[int] | None = None) -> Catalog:
+    def read_catalog(self, known_digests: frozenset[int] | None = None) -> Catalog:
         """Fetch the cluster's buckets, access keys and permissions. See `CatalogWanted`."""
-        answer = _post(self._client, "catalog", protocol.CatalogWanted(known), read_all)
-        if answer.status in (404, 405):  # Releases before 0.7.0 send all revocations at once.
-            answer = self._client.ask("GET", _PATH + "catalog", accept=(404,))
-        if answer.status == 404:
+        response = _post(self._client, "catalog", protocol.CatalogWanted(known_digests), read_all)
+        if response.status in (404, 405):  # Releases before 0.7.0 send all revocations at once.
+            response = self._client.ask("GET", _PATH + "catalog", accept=(404,))
+        if response.status == 404:
             raise Failure("Backups require release 0.4 or later on the node.")
-        if answer.status != 200:
-            raise self._client.failure(answer)
-        return msgspec.msgpack.decode(answer.body, type=Catalog)
+        if response.status != 200:
+            raise self._client.failure(response)
+        return msgspec.msgpack.decode(response.body, type=Catalog)
 
     def record_backup(self, backup: LastBackup) -> None:
         """Report a complete backup to the cluster. Raises `Failure`."""
@@ -70,15 +70,15 @@ class BackupClient:
         self,
         route: str,
         request: msgspec.Struct,
-        kind: Any = None,
+        response_type: Any = None,
         contents: Callable[[], Iterable[bytes]] = tuple,
         size: int = 0,
     ) -> Any:
-        """Send a request followed by `size` bytes of `contents`. Decode the response as `kind`."""
-        answer = _post(self._client, route, request, read_all, contents, size)
-        if answer.status != 200:
-            raise self._client.failure(answer)
-        return msgspec.msgpack.decode(answer.body, type=kind)
+        """Send a request followed by `size` bytes of `contents`, and decode the response."""
+        response = _post(self._client, route, request, read_all, contents, size)
+        if response.status != 200:
+            raise self._client.failure(response)
+        return msgspec.msgpack.decode(response.body, type=response_type)
 
     def list_records(
         self, bucket: SavedBucket, after: str, until: str | None
@@ -86,34 +86,34 @@ class BackupClient:
         """Yield the records in the key range (`after`, `until`]."""
         start: str | None = after
         while start is not None:
-            wanted = protocol.ListingWanted(bucket.name, bucket.id, start, until)
-            listed = self.ask("listing", wanted, protocol.ListedRecords)
-            yield from listed.records
-            start = listed.next
+            request = protocol.ListingWanted(bucket.name, bucket.id, start, until)
+            listing = self.ask("listing", request, protocol.ListedRecords)
+            yield from listing.records
+            start = listing.next
 
-    def is_readable(self, wanted: protocol.ContentWanted) -> bool:
+    def is_readable(self, request: protocol.ContentWanted) -> bool:
         """Return True if the cluster can read a range of a version."""
-        answer = _post(self._client, "verify", wanted, read_all)
-        if answer.status == 200:
-            return msgspec.msgpack.decode(answer.body, type=bool)
-        if answer.status != 404:
-            raise self._client.failure(answer)
+        response = _post(self._client, "verify", request, read_all)
+        if response.status == 200:
+            return msgspec.msgpack.decode(response.body, type=bool)
+        if response.status != 404:
+            raise self._client.failure(response)
         # Release 0.4 lacks that route, so the range is downloaded.
-        whole = StoredPiece(b"", wanted.stop - wanted.start)
-        arrived = list[StoredPiece]()
-        self.read_content(wanted, [whole], lambda piece, _: arrived.append(piece))
-        return bool(arrived)
+        range_piece = StoredPiece(b"", request.stop - request.start)
+        received_pieces = list[StoredPiece]()
+        self.read_content(request, [range_piece], lambda piece, _: received_pieces.append(piece))
+        return bool(received_pieces)
 
     def read_content(
         self,
-        wanted: protocol.ContentWanted,
+        request: protocol.ContentWanted,
         chunks: Iterable[StoredPiece],
-        take: Callable[[StoredPiece, bytes], None],
+        on_chunk: Callable[[StoredPiece, bytes], None],
     ) -> None:
-        """Download a byte range, calling `take` for each chunk. Stop if the response is cut
+        """Download a byte range, calling `on_chunk` for each chunk. Stop if the response is cut
         short."""
 
-        def read(response: StreamedResponse) -> NodeAnswer | None:
+        def read_chunks(response: StreamedResponse) -> NodeAnswer | None:
             if response.status != 200:
                 return read_all(response)
             # After an error, the caller requests the remainder, which reveals a persistent one.
@@ -121,10 +121,10 @@ class BackupClient:
                 for chunk in chunks:
                     if len(data := response.read(chunk.size)) < chunk.size:
                         break
-                    take(chunk, data)
+                    on_chunk(chunk, data)
             return None
 
-        if (refusal := _post(self._client, "content", wanted, read)) is not None:
+        if (refusal := _post(self._client, "content", request, read_chunks)) is not None:
             raise self._client.failure(refusal)
 
 
@@ -132,10 +132,12 @@ def _post(
     client: NodeClient,
     route: str,
     request: msgspec.Struct,
-    read: Callable[[StreamedResponse], Any],
+    read_response: Callable[[StreamedResponse], Any],
     contents: Callable[[], Iterable[bytes]] = tuple,
     size: int = 0,
 ) -> Any:
     head = protocol.frame(request)
     headers = {"Content-Type": protocol.MEDIA_TYPE, "Content-Length": str(len(head) + size)}
-    return client.exchange("POST", _PATH + route, headers, read, lambda: chain([head], contents()))
+    return client.exchange(
+        "POST", _PATH + route, headers, read_response, lambda: chain([head], contents())
+    )

@@ -25,7 +25,8 @@ FEED_VERSIONS = 2000
 """Minimum bucket size, in versions, for using the change feed. Smaller buckets are quick to compare
 in full, which spares the nodes a change log."""
 
-CHANGES_SHARE, CHANGES_MAX = 0.02, 100_000
+CHANGES_SHARE = 0.02
+CHANGES_MAX = 100_000
 """Limits on changes read from the feed, as a fraction of the bucket and as a count. Beyond them
 nearly every page has changed, and a full comparison is faster."""
 
@@ -69,10 +70,10 @@ class BackupRun:
             with suppress(Failure):
                 self._checkpoint()
             raise
-        present = [self._buckets.get(bucket.name) for bucket in self.catalog.buckets]
-        state = replace(self._state, buckets=tuple(filter(None, present)))
-        self.folder.write_snapshot(state, is_finished=True)
-        return state
+        bucket_states = [self._buckets.get(bucket.name) for bucket in self.catalog.buckets]
+        snapshot = replace(self._state, buckets=tuple(filter(None, bucket_states)))
+        self.folder.write_snapshot(snapshot, is_finished=True)
+        return snapshot
 
     def _begin(
         self, base: BackupState | None, now_ms: int, keep_ms: int | None, is_new_cluster: bool
@@ -80,7 +81,7 @@ class BackupRun:
         catalog = self.catalog
         timing = self.link.timing
         if base is not None:
-            self._buckets = {each.bucket.name: each for each in base.buckets}
+            self._buckets = {state.bucket.name: state for state in base.buckets}
             if set(base.catalog.births).isdisjoint(catalog.births):
                 if not is_new_cluster:
                     raise Failure(
@@ -93,7 +94,7 @@ class BackupRun:
         self.folder.mark_dirty()
         catalog = save_segments(self.link, self.folder, catalog, base.catalog if base else None)
         self.catalog = catalog
-        time_ms = max([now_ms, *(each + 1 for each in self.folder.list_snapshots())])
+        time_ms = max([now_ms, *(snapshot_ms + 1 for snapshot_ms in self.folder.list_snapshots())])
         # A shorter retention is stored only after pruning has applied it.
         keep_ms = (keep_ms or KEEP_MS) if base is None else max(keep_ms or 0, base.keep_ms)
         self._state = BackupState(time_ms, keep_ms, replace(catalog, buckets=()), ())
@@ -101,10 +102,10 @@ class BackupRun:
         if base is not None:
             self._add_sealing_keys(base.catalog)  # Unreadable files keep their old encrypted copy.
 
-    def _add_sealing_keys(self, other: Catalog) -> None:
-        own = self._state.catalog
-        keys = tuple(dict.fromkeys((*own.sealing_keys, *other.sealing_keys)))
-        self._state = replace(self._state, catalog=replace(own, sealing_keys=keys))
+    def _add_sealing_keys(self, source: Catalog) -> None:
+        catalog = self._state.catalog
+        keys = tuple(dict.fromkeys((*catalog.sealing_keys, *source.sealing_keys)))
+        self._state = replace(self._state, catalog=replace(catalog, sealing_keys=keys))
 
     def _save(self, bucket: SavedBucket) -> None:
         """Back up a bucket. On failure, keep its previously saved data."""
@@ -112,18 +113,18 @@ class BackupRun:
         base = self._buckets.get(bucket.name)
         if base is None or base.bucket.created_ms != bucket.created_ms:
             base = BucketState(bucket)
-        indexes, damaged = pages.split_indexes(self.folder, base.indexes)
+        indexes, damaged_files = pages.split_indexes(self.folder, base.indexes)
         base = self._buckets[bucket.name] = replace(
-            base, indexes=indexes, position="" if damaged else base.position
+            base, indexes=indexes, position="" if damaged_files else base.position
         )
         try:
             if bucket.document(RESTORING):
                 raise Failure(
                     "The bucket's restore is unfinished. Run `dynamo backup restore` again."
                 )
-            position, changed = self._read_feed(bucket, base)
+            position, changed_keys = self._read_feed(bucket, base)
             self._saver = BucketSaver(
-                self.link, self.folder, self.progress, bucket, indexes, changed
+                self.link, self.folder, self.progress, bucket, indexes, changed_keys
             )
             self._saver.save(partial(self._checkpoint, CHECKPOINT_S))
         except Failure as failure:
@@ -136,51 +137,53 @@ class BackupRun:
                 self.progress.count("buckets", line=f"{bucket.name}: {failure.message}")
                 self._set(bucket.name, replace(self._partial_state(base), problem=failure.message))
             return
-        compared_ms = self._state.time_ms if changed is None else base.compared_ms
-        saved = BucketState(bucket, self._saver.write_indexes(), position, compared_ms)
-        self._set(bucket.name, saved)
-        totals = pages.add_up(self.folder, [saved])
+        compared_ms = self._state.time_ms if changed_keys is None else base.compared_ms
+        state = BucketState(bucket, self._saver.write_indexes(), position, compared_ms)
+        self._set(bucket.name, state)
+        totals = pages.add_up(self.folder, [state])
         say(f"{bucket.name}: {name_amount(totals.versions, totals.size)}")
 
-    def _set(self, name: str, saved: BucketState | None) -> None:
+    def _set(self, name: str, state: BucketState | None) -> None:
         self._saver = None
-        if saved is None:
+        if state is None:
             del self._buckets[name]
         else:
-            self._buckets[name] = saved
+            self._buckets[name] = state
 
     def _read_feed(self, bucket: SavedBucket, base: BucketState) -> tuple[str, list[str] | None]:
         """Return the current feed position, and the changed keys or None if they are unknown."""
         if bucket.versions < FEED_VERSIONS:
             return "", None
 
-        def read(position: str) -> ChangedFiles:
-            wanted = ChangesWanted(bucket.name, bucket.id, position)
-            page: ChangedFiles = self.link.ask("changes", wanted, ChangedFiles)
+        def read_changes(position: str) -> ChangedFiles:
+            request = ChangesWanted(bucket.name, bucket.id, position)
+            page: ChangedFiles = self.link.ask("changes", request, ChangedFiles)
             return page
 
         is_due = self.compares_all or self._state.time_ms > base.compared_ms + COMPARE_MS
         # Changed bucket properties can expose different versions without a feed event.
         is_same = (base.bucket.id, base.bucket.properties) == (bucket.id, bucket.properties)
         position = base.position if is_same and not is_due else ""
-        changed = list[str]()
+        changed_keys = list[str]()
         with suppress(Failure):
-            while position and len(changed) <= min(bucket.versions * CHANGES_SHARE, CHANGES_MAX):
-                page = read(position)
-                changed += page.keys
+            while position and len(changed_keys) <= min(
+                bucket.versions * CHANGES_SHARE, CHANGES_MAX
+            ):
+                page = read_changes(position)
+                changed_keys += page.keys
                 if page.is_complete:
-                    return page.position, sorted(changed)
+                    return page.position, sorted(changed_keys)
                 position = page.position if page.has_more and page.keys else ""
         with suppress(Failure):
-            return read("").position, None
+            return read_changes("").position, None
         return "", None
 
     def _partial_state(self, base: BucketState) -> BucketState:
         """Combine the pages saved so far with the previous snapshot's pages for the other keys."""
-        done = () if self._saver is None else self._saver.write_indexes()
-        if not done or self._saver is None:
+        indexes = () if self._saver is None else self._saver.write_indexes()
+        if not indexes or self._saver is None:
             return base
-        return BucketState(self._saver.bucket, tuple(dict.fromkeys((*done, *base.indexes))))
+        return BucketState(self._saver.bucket, tuple(dict.fromkeys((*indexes, *base.indexes))))
 
     def _checkpoint(self, after_s: float = 0.0) -> None:
         """Write a checkpoint, unless the last one is less than `after_s` old."""
@@ -191,6 +194,6 @@ class BackupRun:
             if self._saver is not None:
                 name = self._saver.bucket.name
                 buckets[name] = self._partial_state(buckets[name])
-            state = replace(self._state, buckets=tuple(buckets.values()))
-            self.folder.write_snapshot(state, is_finished=False)
+            snapshot = replace(self._state, buckets=tuple(buckets.values()))
+            self.folder.write_snapshot(snapshot, is_finished=False)
             self._checkpointed_at = self.link.timing.now()

@@ -12,42 +12,42 @@ from dynamo.features.backup.rules.snapshots import BackupState, BucketState
 from dynamo.text.phrases import format_count
 
 
-def describe_losses(folder: BackupRepository, old: BackupState, new: BackupState) -> Iterator[str]:
+def describe_losses(repo: BackupRepository, old: BackupState, new: BackupState) -> Iterator[str]:
     """Describe each bucket that lost most of its data. New files do not offset deleted ones."""
-    present = {each.bucket.name: each for each in new.buckets}
-    for before in old.buckets:
-        name = before.bucket.name
-        totals = pages.add_up(folder, [before])
-        after = present.get(name)
-        if after is None or after.bucket.created_ms != before.bucket.created_ms:
-            yield f"the bucket {name}" + " (a new one has its name)" * (after is not None)
+    new_buckets = {state.bucket.name: state for state in new.buckets}
+    for old_state in old.buckets:
+        name = old_state.bucket.name
+        totals = pages.add_up(repo, [old_state])
+        new_state = new_buckets.get(name)
+        if new_state is None or new_state.bucket.created_ms != old_state.bucket.created_ms:
+            yield f"the bucket {name}" + " (a new one has its name)" * (new_state is not None)
             continue
-        files = size = 0
+        lost_files = lost_bytes = 0
         with suppress(BackupFileDamaged):
-            for record in _find_deleted(folder, before, after):
-                files = files + len(record.versions)
-                size = size + record.size
-        if 2 * files > totals.versions or 2 * size > totals.size:
-            yield f"{files:,} of {format_count(totals.versions, 'file')} in {name}"
+            for record in _find_deleted(repo, old_state, new_state):
+                lost_files = lost_files + len(record.versions)
+                lost_bytes = lost_bytes + record.size
+        if 2 * lost_files > totals.versions or 2 * lost_bytes > totals.size:
+            yield f"{lost_files:,} of {format_count(totals.versions, 'file')} in {name}"
 
 
 def _find_deleted(
-    folder: BackupRepository, old: BucketState, new: BucketState
+    repo: BackupRepository, old: BucketState, new: BucketState
 ) -> Iterator[SavedRecord]:
-    present = (record.name for record in _read_unshared(folder, new, old))
+    new_names = (record.name for record in _read_unshared(repo, new, old))
     name: str | None = ""
-    for record in _read_unshared(folder, old, new):
+    for record in _read_unshared(repo, old, new):
         while name is not None and name < record.name:
-            name = next(present, None)
+            name = next(new_names, None)
         if name != record.name:
             yield record
 
 
 def _read_unshared(
-    folder: BackupRepository, bucket: BucketState, other: BucketState
+    repo: BackupRepository, bucket: BucketState, other_bucket: BucketState
 ) -> Iterator[SavedRecord]:
     """Yield a bucket's records in key order, skipping pages shared with the other snapshot."""
-    shared = {page.piece for _, page in pages.list_pages(folder, other.indexes)}
-    for after, page in pages.list_pages(folder, bucket.indexes):
-        if page.piece not in shared:
-            yield from pages.read_page(folder, page, after)
+    shared_pages = {page.piece for _, page in pages.list_pages(repo, other_bucket.indexes)}
+    for after, page in pages.list_pages(repo, bucket.indexes):
+        if page.piece not in shared_pages:
+            yield from pages.read_page(repo, page, after)

@@ -32,80 +32,82 @@ class SavedTotals(NamedTuple):
     gaps: int = 0
 
 
-def read_index(folder: BackupRepository, index: StoredPiece) -> list[PageEntry]:
+def read_index(repo: BackupRepository, index: StoredPiece) -> list[PageEntry]:
     """Return the pages in an index. Raises `BackupFileDamaged`, like all readers in this module."""
-    return _index.decode(folder.get(index))
+    return _index.decode(repo.get(index))
 
 
-def write_index(folder: BackupRepository, pages: list[PageEntry]) -> StoredPiece:
-    return folder.put(msgspec.msgpack.encode(pages))
+def write_index(repo: BackupRepository, pages: list[PageEntry]) -> StoredPiece:
+    return repo.put(msgspec.msgpack.encode(pages))
 
 
 def list_pages(
-    folder: BackupRepository, indexes: Iterable[StoredPiece]
+    repo: BackupRepository, indexes: Iterable[StoredPiece]
 ) -> Iterator[tuple[str, PageEntry]]:
     """Yield a bucket's pages, each with the exclusive lower bound of its key range."""
     after = ""
     for index in indexes:
-        for page in read_index(folder, index):
+        for page in read_index(repo, index):
             if page.last > after:
                 yield after, page
                 after = page.last
 
 
 def split_indexes(
-    folder: BackupRepository, indexes: Iterable[StoredPiece]
+    repo: BackupRepository, indexes: Iterable[StoredPiece]
 ) -> tuple[tuple[StoredPiece, ...], list[str]]:
     """Return the intact indexes, and the paths of the damaged ones."""
-    intact = []
-    damaged = []
+    intact_indexes = []
+    damaged_files = []
     for index in indexes:
         try:
-            folder.get(index)
-            intact.append(index)
+            repo.get(index)
+            intact_indexes.append(index)
         except BackupFileDamaged as error:
-            damaged.append(str(error))
-    return tuple(intact), damaged
+            damaged_files.append(str(error))
+    return tuple(intact_indexes), damaged_files
 
 
-def add_up(folder: BackupRepository, buckets: Iterable[BucketState]) -> SavedTotals:
+def add_up(repo: BackupRepository, buckets: Iterable[BucketState]) -> SavedTotals:
     """Total the versions, bytes and unreadable records of these buckets. Skip damaged indexes."""
     versions = size = gaps = 0
     for bucket in buckets:
-        for _, page in list_pages(folder, split_indexes(folder, bucket.indexes)[0]):
+        for _, page in list_pages(repo, split_indexes(repo, bucket.indexes)[0]):
             versions = versions + page.versions
             size = size + page.size
             gaps = gaps + page.gaps
     return SavedTotals(versions, size, gaps)
 
 
-def is_complete(folder: BackupRepository, snapshot: BackupState) -> bool:
+def is_complete(repo: BackupRepository, snapshot: BackupState) -> bool:
     """Return True if every bucket and file was backed up. Raises `BackupFileDamaged`."""
     return not any(
-        bucket.problem or any(page.gaps for _, page in list_pages(folder, bucket.indexes))
+        bucket.problem or any(page.gaps for _, page in list_pages(repo, bucket.indexes))
         for bucket in snapshot.buckets
     )
 
 
-def read_references(folder: BackupRepository, page: PageEntry) -> list[StoredPiece]:
+def read_references(repo: BackupRepository, page: PageEntry) -> list[StoredPiece]:
     """Return the content blobs that a page references."""
-    return _page.decode(folder.get(page.piece)).needs
+    return _page.decode(repo.get(page.piece)).needs
 
 
-def read_page(folder: BackupRepository, page: PageEntry, after: str) -> list[SavedRecord]:
+def read_page(repo: BackupRepository, page: PageEntry, after: str) -> list[SavedRecord]:
     """Return the records of a page whose keys sort after the given key."""
-    records = _records.decode(zlib.decompress(_page.decode(folder.get(page.piece)).records))
+    records = _records.decode(zlib.decompress(_page.decode(repo.get(page.piece)).records))
     return records if records[0].name > after else [r for r in records if r.name > after]
 
 
-def write_page(folder: BackupRepository, records: list[SavedRecord]) -> PageEntry:
+def write_page(repo: BackupRepository, records: list[SavedRecord]) -> PageEntry:
     """Write a page of records, packing their inline content into one new blob."""
-    if bodies := [version.body for each in records for version in each.versions if version.body]:
-        records = list(_bundled(records, folder.put(b"".join(bodies))))
-    stored = StoredPage(blobs_of(records), zlib.compress(msgspec.msgpack.encode(records), 1))
+    if bodies := [
+        version.body for record in records for version in record.versions if version.body
+    ]:
+        records = list(_bundled(records, repo.put(b"".join(bodies))))
+    page = StoredPage(blobs_of(records), zlib.compress(msgspec.msgpack.encode(records), 1))
     return PageEntry(
         last=records[-1].name,
-        piece=folder.put(msgspec.msgpack.encode(stored)),
+        piece=repo.put(msgspec.msgpack.encode(page)),
         versions=sum(len(record.versions) for record in records),
         size=sum(record.size for record in records),
         gaps=sum(bool(record.problem) for record in records),
@@ -141,8 +143,8 @@ class NameSet:
         try:
             return self._db.execute(statement, (bytes.fromhex(name),))
         except sqlite3.Error as error:
-            text = f"A temporary file cannot be written: {error}. Set TMPDIR to another disk."
-            raise Failure(text) from None
+            message = f"A temporary file cannot be written: {error}. Set TMPDIR to another disk."
+            raise Failure(message) from None
 
     def close(self) -> None:
         self._db.close()

@@ -25,10 +25,10 @@ class BackupProgress:
         self._lock = Lock()
         self.counts = Counter[str]()
 
-    def begin(self, text: str) -> None:
+    def begin(self, label: str) -> None:
         """Set the progress bar's label."""
         with self._lock:
-            self._bar.show(text)
+            self._bar.show(label)
 
     def expect(self, size: int) -> None:
         """Reset the progress bar with an estimated total in bytes."""
@@ -37,17 +37,17 @@ class BackupProgress:
 
     def advance(self, size: int) -> None:
         with self._lock:
-            done = self._bar.done + size
-            self._bar.show(done=done, total=max(done, self._bar.total or 0))
+            done_bytes = self._bar.done + size
+            self._bar.show(done=done_bytes, total=max(done_bytes, self._bar.total or 0))
 
-    def count(self, kind: str, number: int = 1, line: str = "") -> None:
+    def count(self, category: str, amount: int = 1, line: str = "") -> None:
         """Increment a counter, and print `line` unless `NAMED_MAX` is exceeded."""
         with self._lock:
-            self.counts[kind] += number
-            self.counts[f"{kind} lines"] += bool(line)
-            if line and self.counts[f"{kind} lines"] <= NAMED_MAX:
+            self.counts[category] += amount
+            self.counts[f"{category} lines"] += bool(line)
+            if line and self.counts[f"{category} lines"] <= NAMED_MAX:
                 say(line)
-            elif line and self.counts[f"{kind} lines"] == NAMED_MAX + 1:
+            elif line and self.counts[f"{category} lines"] == NAMED_MAX + 1:
                 say("Further messages of this kind are suppressed.")
 
 
@@ -57,16 +57,16 @@ class Warnings:
     def __init__(self) -> None:
         self.texts: list[str] = []
 
-    def add(self, text: str) -> None:
+    def add(self, message: str) -> None:
         """Print a warning, unless it is a repetition."""
-        if text not in self.texts:
-            self.texts.append(text)
-            say(f"Warning: {text}")
+        if message not in self.texts:
+            self.texts.append(message)
+            say(f"Warning: {message}")
 
 
-def say(text: str) -> None:
+def say(message: str) -> None:
     """Print untrusted text to stderr, escaping control characters."""
-    click.echo(printable(text), err=True)
+    click.echo(printable(message), err=True)
 
 
 def name_record(bucket: str, record: SavedRecord) -> str:
@@ -81,7 +81,13 @@ def name_time(time_ms: int, now: float) -> str:
 
 def name_counts(counts: Counter[str], **nouns: str) -> str:
     """Format nonzero counters, as in "2 files and 1 bucket"."""
-    return names([format_count(counts[kind], noun) for kind, noun in nouns.items() if counts[kind]])
+    return names(
+        [
+            format_count(counts[category], noun)
+            for category, noun in nouns.items()
+            if counts[category]
+        ]
+    )
 
 
 def name_amount(versions: int, size: int) -> str:

@@ -58,32 +58,34 @@ class Pruner:
     def prune(self, keep_ms: int, usual_keep_ms: int, approve: Callable[[PrunePlan], bool]) -> None:
         """Delete the expired snapshots, if `approve` agrees. Then also collect garbage."""
         times = self._list_all()
-        incomplete = {each for each in times if not self._is_complete(each)}
+        incomplete = {time_ms for time_ms in times if not self._is_complete(time_ms)}
         expired = retention.find_expired(times, keep_ms, self.now_ms, incomplete)
         if not expired:
             return
         with closing(_References(self.folder)) as references:
-            kept = references.keep([each for each in times if each not in expired])
+            retained = references.keep([time_ms for time_ms in times if time_ms not in expired])
             require_intact(self.folder, max(set(times) - incomplete, default=times[-1]))
-            usual = retention.find_expired(times, usual_keep_ms, self.now_ms, incomplete)
-            if len(expired) > len(usual):
-                timing = f"The previous retention was {format_time(usual_keep_ms / 1000)}."
+            usually_expired = retention.find_expired(times, usual_keep_ms, self.now_ms, incomplete)
+            if len(expired) > len(usually_expired):
+                timing_concern = f"The previous retention was {format_time(usual_keep_ms / 1000)}."
             else:
-                timing = retention.explain_unusual_timing(times, expired, keep_ms, self.now_ms)
-            loss = retention.explain_unusual_loss(references.measure(expired), kept)
+                timing_concern = retention.explain_unusual_timing(
+                    times, expired, keep_ms, self.now_ms
+                )
+            loss_concern = retention.explain_unusual_loss(references.measure(expired), retained)
             summary = (
                 f"A retention of {format_time(keep_ms / 1000)} deletes {len(expired)} of "
                 f"{len(times)} snapshots, up to {name_time(max(expired), self.now_ms / 1000)}."
             )
-            if approve(PrunePlan(summary, f"{timing} {loss}".strip())):
+            if approve(PrunePlan(summary, f"{timing_concern} {loss_concern}".strip())):
                 self._sweep(expired, references)
 
     def _list_all(self) -> list[int]:
         """Return all snapshot times. Fail if one is missing, since it may yet be recovered."""
         times = self.folder.list_snapshots()
-        if missing := self.folder.list_missing(times):
+        if missing_times := self.folder.list_missing(times):
             raise Failure(
-                f"Nothing was pruned. {describe_missing(self.folder, missing)} "
+                f"Nothing was pruned. {describe_missing(self.folder, missing_times)} "
                 f"{advise_on_missing(self.folder)}"
             )
         return times
@@ -96,42 +98,45 @@ class Pruner:
             return False
 
     def _sweep(self, expired: Collection[int], references: _References) -> None:
-        freed = 0
+        freed_bytes = 0
         with self.folder.without_readers() as is_alone:
             if not is_alone:
-                text = "Nothing was pruned, because a check or a restore is running."
-                raise Failure(text, TRY_LATER)
+                message = "Nothing was pruned, because a check or a restore is running."
+                raise Failure(message, TRY_LATER)
             self.folder.delete_snapshots(expired)
             self.pruned += len(expired)
             for name, size in self.folder.list_blobs():
                 if name not in references.kept:
                     self.folder.delete_blob(name)
-                    freed += size
+                    freed_bytes += size
             self.folder.mark_clean()
-        self.freed += freed
+        self.freed += freed_bytes
         if expired:
-            say(f"Pruned {format_count(len(expired), 'snapshot')}, freeing {format_size(freed)}.")
-        elif freed:
-            say(f"Deleted {format_size(freed)} that failed runs had left behind.")
+            say(
+                f"Pruned {format_count(len(expired), 'snapshot')}, "
+                f"freeing {format_size(freed_bytes)}."
+            )
+        elif freed_bytes:
+            say(f"Deleted {format_size(freed_bytes)} that failed runs had left behind.")
 
 
-def advise_on_missing(folder: BackupRepository) -> str:
+def advise_on_missing(repo: BackupRepository) -> str:
     """Return the remedy for missing snapshots."""
-    command = f"dynamo backup prune {shlex.quote(str(folder.path))}"
+    command = f"dynamo backup prune {shlex.quote(str(repo.path))}"
     return f"Recover the files, or discard these snapshots with `{command}`."
 
 
-def describe_missing(folder: BackupRepository, missing: Collection[int]) -> str:
+def describe_missing(repo: BackupRepository, missing_times: Collection[int]) -> str:
     """Return a sentence about snapshots that have disappeared without being pruned."""
-    count = format_count(len(missing), "snapshot")
-    return f"{folder.path / STATES} lacks {count}, up to {snapshot_file_name(max(missing))}."
+    count = format_count(len(missing_times), "snapshot")
+    return f"{repo.path / STATES} lacks {count}, up to {snapshot_file_name(max(missing_times))}."
 
 
 class _References:
     """The blobs that snapshots reference. Shared indexes and pages are read only once."""
 
-    def __init__(self, folder: BackupRepository) -> None:
-        self._folder = folder
+    def __init__(self, repo: BackupRepository) -> None:
+        self._folder = repo
         self._content_size = 0
         self.kept, self._expired, self._visited = (pages.NameSet() for _ in range(3))
 
@@ -142,7 +147,7 @@ class _References:
     def keep(self, times: Collection[int]) -> list[SnapshotUsage]:
         """Add the blobs of these snapshots to `kept`. Return their usage, newest first."""
         try:
-            return [self._mark(each, self.kept) for each in sorted(times, reverse=True)]
+            return [self._mark(time_ms, self.kept) for time_ms in sorted(times, reverse=True)]
         except BackupFileDamaged as error:
             raise Failure(
                 f"Nothing was pruned, because {error} is damaged. Run `dynamo backup check`."
@@ -151,17 +156,17 @@ class _References:
     def measure(self, times: Collection[int]) -> list[SnapshotUsage]:
         """Return the usage of the expired snapshots that are readable. Call `keep` first."""
         usages = []
-        for each in sorted(times, reverse=True):
+        for time_ms in sorted(times, reverse=True):
             with suppress(BackupFileDamaged):
-                usages.append(self._mark(each, self._expired))
+                usages.append(self._mark(time_ms, self._expired))
         return usages
 
-    def _mark(self, time_ms: int, marked: pages.NameSet) -> SnapshotUsage:
+    def _mark(self, time_ms: int, marked_blobs: pages.NameSet) -> SnapshotUsage:
         snapshot = self._folder.read_snapshot(time_ms)
         size = 0
         for blob, is_content in self._list_references(snapshot):
             name = self._folder.file_of(blob)
-            if name not in self.kept and marked.add(name) and is_content:
+            if name not in self.kept and marked_blobs.add(name) and is_content:
                 size += blob.size
         self._content_size += size
         totals = pages.add_up(self._folder, snapshot.buckets)
@@ -170,12 +175,12 @@ class _References:
 
     def _list_references(self, snapshot: BackupState) -> Iterator[tuple[StoredPiece, bool]]:
         """Yield (blob, is_file_content) for a snapshot, skipping indexes and pages already seen."""
-        folder = self._folder
+        repo = self._folder
         yield from ((piece, False) for piece in list_pieces(snapshot.catalog))
-        for index in (each for bucket in snapshot.buckets for each in bucket.indexes):
-            if self._visited.add(folder.file_of(index)):
+        for index in (time_ms for bucket in snapshot.buckets for time_ms in bucket.indexes):
+            if self._visited.add(repo.file_of(index)):
                 yield index, False
-                for page in pages.read_index(folder, index):
-                    if self._visited.add(folder.file_of(page.piece)):
+                for page in pages.read_index(repo, index):
+                    if self._visited.add(repo.file_of(page.piece)):
                         yield page.piece, False
-                        yield from ((blob, True) for blob in pages.read_references(folder, page))
+                        yield from ((blob, True) for blob in pages.read_references(repo, page))

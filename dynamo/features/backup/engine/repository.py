@@ -69,9 +69,9 @@ class BackupFileDamaged(Exception):
 class BackupRepository:
     """An open backup repository. It is thread-safe."""
 
-    def __init__(self, path: Path, keys: cipher.BackupCipher) -> None:
+    def __init__(self, path: Path, backup_cipher: cipher.BackupCipher) -> None:
         self.path = path
-        self._cipher = keys
+        self._cipher = backup_cipher
         self.added = 0
         """Bytes of new blobs written."""
 
@@ -133,9 +133,9 @@ class BackupRepository:
 
     def list_blobs(self) -> Iterator[tuple[str, int]]:
         """Yield the file name and size of every blob."""
-        for first in range(256):
-            for name in _list(self.path / PIECES / f"{first:02x}"):
-                if re.fullmatch("[0-9a-f]{64}", name) and name.startswith(f"{first:02x}"):
+        for prefix in range(256):
+            for name in _list(self.path / PIECES / f"{prefix:02x}"):
+                if re.fullmatch("[0-9a-f]{64}", name) and name.startswith(f"{prefix:02x}"):
                     try:
                         size = os.stat(self._blob_path(name)).st_size
                     except OSError:
@@ -151,26 +151,26 @@ class BackupRepository:
         """Return the times of all snapshots, the oldest first."""
         return _list_times(self.path / STATES)
 
-    def list_missing(self, present: Iterable[int] | None = None) -> list[int]:
+    def list_missing(self, times: Iterable[int] | None = None) -> list[int]:
         """Return the times of the snapshots that have disappeared without being pruned."""
         # List the markers first, because a concurrent backup writes its marker last.
         expected = set(_list_times(self.path / EXPECTED))
-        return sorted(expected.difference(self.list_snapshots() if present is None else present))
+        return sorted(expected.difference(self.list_snapshots() if times is None else times))
 
     def _expect_present(self) -> None:
-        expected = self.path / EXPECTED
-        expected.mkdir(exist_ok=True)
-        for time_ms in set(self.list_snapshots()).difference(_list_times(expected)):
-            (expected / snapshot_file_name(time_ms)).touch()
+        markers_dir = self.path / EXPECTED
+        markers_dir.mkdir(exist_ok=True)
+        for time_ms in set(self.list_snapshots()).difference(_list_times(markers_dir)):
+            (markers_dir / snapshot_file_name(time_ms)).touch()
 
     def read_snapshot(self, time_ms: int) -> BackupState:
         """Return a snapshot. Raises `BackupFileDamaged`."""
         name = f"{STATES}/{snapshot_file_name(time_ms)}"
-        state = self._read_snapshot(name)
+        snapshot = self._read_snapshot(name)
         # Encryption authenticates the content only, so the name has to be checked against it.
-        if state.time_ms != time_ms or state.is_checkpoint:
+        if snapshot.time_ms != time_ms or snapshot.is_checkpoint:
             raise BackupFileDamaged(name)
-        return state
+        return snapshot
 
     def read_newest(self) -> BackupState | None:
         """Return the newest readable snapshot, or None."""
@@ -192,18 +192,18 @@ class BackupRepository:
             raise BackupFileDamaged(name)
         return msgspec.msgpack.decode(data, type=BackupState)
 
-    def write_snapshot(self, state: BackupState, *, is_finished: bool) -> None:
+    def write_snapshot(self, snapshot: BackupState, *, is_finished: bool) -> None:
         """Durably write a finished snapshot or a checkpoint."""
-        name = f"{STATES}/{snapshot_file_name(state.time_ms)}" if is_finished else UNFINISHED
-        state = msgspec.structs.replace(state, is_checkpoint=not is_finished)
-        sealed = self._cipher.seal(msgspec.msgpack.encode(state), "state")
+        name = f"{STATES}/{snapshot_file_name(snapshot.time_ms)}" if is_finished else UNFINISHED
+        snapshot = msgspec.structs.replace(snapshot, is_checkpoint=not is_finished)
+        ciphertext = self._cipher.seal(msgspec.msgpack.encode(snapshot), "state")
         with _writing(self.path):
             # A killed run may have left blobs whose directory entries are not yet synced.
-            for first in _list(self.path / PIECES):
-                if re.fullmatch("[0-9a-f]{2}", first):
-                    _sync(self.path / PIECES / first)
+            for prefix in _list(self.path / PIECES):
+                if re.fullmatch("[0-9a-f]{2}", prefix):
+                    _sync(self.path / PIECES / prefix)
             _sync(self.path / PIECES)
-            _write(self.path, self.path / name, sealed)
+            _write(self.path, self.path / name, ciphertext)
             _sync(self.path / STATES)
             _sync(self.path)
             self._expect_present()
@@ -245,12 +245,12 @@ class BackupRepository:
         with _writing(self.path), open(self.path / READERS, "ab") as lock:
             yield _try_lock(lock.fileno())
 
-    def raise_format(self, number: int) -> None:
+    def raise_format(self, version: int) -> None:
         """Durably lock out the releases that do not read this format."""
         for name, header in _read_headers(self.path).items():
-            if header.format < number:
-                raised = msgspec.structs.replace(header, format=number)
-                _write(self.path, self.path / name, cipher.encode_header(raised))
+            if header.format < version:
+                new_header = msgspec.structs.replace(header, format=version)
+                _write(self.path, self.path / name, cipher.encode_header(new_header))
                 with _writing(self.path):
                     _sync(self.path)
 
@@ -260,35 +260,35 @@ class BackupRepository:
 
 
 @contextmanager
-def open_to_read(path: Path, ask: AskPassphrase) -> Iterator[BackupRepository]:
+def open_to_read(path: Path, read_passphrase: AskPassphrase) -> Iterator[BackupRepository]:
     """Open a backup with a shared lock that blocks pruning."""
-    keys = _unlock(path, ask)
+    backup_cipher = _unlock(path, read_passphrase)
     # A copy of the backup may lack the lock file and be read-only.
     with open(
         path / READERS if exists(path / READERS) else path / min(_read_headers(path))
     ) as lock:
         with suppress(OSError):
             fcntl.flock(lock, fcntl.LOCK_SH)
-        yield BackupRepository(path, keys)
+        yield BackupRepository(path, backup_cipher)
 
 
 @contextmanager
-def open_to_write(path: Path, ask: AskPassphrase) -> Iterator[BackupRepository]:
+def open_to_write(path: Path, read_passphrase: AskPassphrase) -> Iterator[BackupRepository]:
     """Open a backup as its only writer, initializing it if the directory is new or empty."""
     if not _has_header(path):
         _require_new_directory(path)
     with _as_only_writer(path):
         with _writing(path):
-            keys = _prepare(path, ask)
-        yield BackupRepository(path, keys)
+            backup_cipher = _prepare(path, read_passphrase)
+        yield BackupRepository(path, backup_cipher)
 
 
 @contextmanager
-def open_to_prune(path: Path, ask: AskPassphrase) -> Iterator[BackupRepository]:
+def open_to_prune(path: Path, read_passphrase: AskPassphrase) -> Iterator[BackupRepository]:
     """Open an existing backup as its only writer, without needing free space."""
-    keys = _unlock(path, ask)
+    backup_cipher = _unlock(path, read_passphrase)
     with _as_only_writer(path):
-        yield BackupRepository(path, keys)
+        yield BackupRepository(path, backup_cipher)
 
 
 @contextmanager
@@ -301,8 +301,10 @@ def _as_only_writer(path: Path) -> Iterator[None]:
     with lock:
         with _writing(path):
             if not _try_lock(lock.fileno()):
-                text = f"Another `dynamo backup make` or `prune` is using {path}. Try again later."
-                raise Failure(text, TRY_LATER)
+                message = (
+                    f"Another `dynamo backup make` or `prune` is using {path}. Try again later."
+                )
+                raise Failure(message, TRY_LATER)
             for name in _list(path / TEMPORARY):
                 if re.fullmatch("[0-9a-f]{16}", name) or is_leftover(name):  # Both naming schemes.
                     (path / TEMPORARY / name).unlink()
@@ -311,23 +313,24 @@ def _as_only_writer(path: Path) -> Iterator[None]:
 
 def _require_new_directory(path: Path) -> None:
     """Raise `Failure` unless the directory is suitable for a new backup."""
-    whole = path.resolve()
-    if not is_dir(whole.parent):
+    absolute_path = path.resolve()
+    if not is_dir(absolute_path.parent):
         raise Failure(
             f"The directory {path.parent} does not exist. Is its disk mounted?", NOT_THERE
         )
-    for point in _list_mount_points(FSTAB) - _list_mount_points(MOUNTS):
-        if whole.is_relative_to(point) and not os.path.ismount(point):
-            text = (
-                f"The disk for {point} is not mounted. Mount it, or the backup would fill another "
-                "disk."
+    for mount_point in _list_mount_points(FSTAB) - _list_mount_points(MOUNTS):
+        if absolute_path.is_relative_to(mount_point) and not os.path.ismount(mount_point):
+            message = (
+                f"The disk for {mount_point} is not mounted. Mount it, or the backup would "
+                "fill another disk."
             )
-            raise Failure(text, NOT_THERE)
-    if others := set(_list(path)) - _IGNORED_ENTRIES:
-        if PIECES in others:
+            raise Failure(message, NOT_THERE)
+    if foreign_files := set(_list(path)) - _IGNORED_ENTRIES:
+        if PIECES in foreign_files:
             raise _without_header(path)
         raise Failure(
-            f"{path} has other files, such as {min(others)!r}. Use an empty or a new directory.",
+            f"{path} has other files, such as {min(foreign_files)!r}. "
+            "Use an empty or a new directory.",
             WRONG_USE,
         )
 
@@ -341,22 +344,22 @@ def _list_mount_points(table: Path) -> set[str]:
     return {point.replace("\\040", " ") for point in points if point.startswith("/")}
 
 
-def _prepare(path: Path, ask: AskPassphrase) -> cipher.BackupCipher:
+def _prepare(path: Path, read_passphrase: AskPassphrase) -> cipher.BackupCipher:
     """Unlock or initialize a backup, creating any missing directories and header copies."""
-    intact = _read_headers(path)
+    intact_headers = _read_headers(path)
     if _has_header(path):
-        keys = _unlock(path, ask)
-        header = _read(path / min(intact, default=""))
+        backup_cipher = _unlock(path, read_passphrase)
+        header = _read(path / min(intact_headers, default=""))
     else:
-        header, keys = cipher.make_header(ask(True), secrets.token_bytes)
+        header, backup_cipher = cipher.make_header(read_passphrase(True), secrets.token_bytes)
     (path / TEMPORARY).mkdir(exist_ok=True)
     for name in HEADERS:
-        if name not in intact:
+        if name not in intact_headers:
             _write(path, path / name, header)
     for name in (PIECES, STATES):
         (path / name).mkdir(exist_ok=True)
     _sync(path)
-    return keys
+    return backup_cipher
 
 
 def _has_header(path: Path) -> bool:
@@ -365,32 +368,32 @@ def _has_header(path: Path) -> bool:
 
 def _read_headers(path: Path) -> dict[str, cipher.BackupHeader]:
     """Return the intact copies of the header, by file name."""
-    found = {}
-    newer = None
+    headers = {}
+    newer_format = None
     for name in HEADERS:
         try:
             if (header := cipher.read_header(_read(path / name))) is not None:
-                found[name] = header
+                headers[name] = header
         except cipher.NewerFormat as error:
-            newer = error
-    if newer is not None and not found:
+            newer_format = error
+    if newer_format is not None and not headers:
         raise Failure(
-            f"The backup in {path} has format {newer}, and this release reads formats up to "
+            f"The backup in {path} has format {newer_format}, and this release reads formats up to "
             f"{cipher.FORMAT}. Install a later release."
         )
-    return found
+    return headers
 
 
-def _unlock(path: Path, ask: AskPassphrase) -> cipher.BackupCipher:
+def _unlock(path: Path, read_passphrase: AskPassphrase) -> cipher.BackupCipher:
     if not _has_header(path):
         raise Failure(f"{path} has no backup. Is its disk mounted?", NOT_THERE)
     header = next(iter(_read_headers(path).values()), None)
     if header is None:
         raise _without_header(path)
-    keys = cipher.unlock(header, ask(False), secrets.token_bytes)
-    if keys is None:
+    backup_cipher = cipher.unlock(header, read_passphrase(False), secrets.token_bytes)
+    if backup_cipher is None:
         raise Failure(f"This is not the passphrase of the backup in {path}.", NOT_ALLOWED)
-    return keys
+    return backup_cipher
 
 
 def _without_header(path: Path) -> Failure:
@@ -411,7 +414,7 @@ def _list(folder: Path) -> list[str]:
 
 
 def _list_times(folder: Path) -> list[int]:
-    return sorted(each for each in map(snapshot_time, _list(folder)) if each is not None)
+    return sorted(time_ms for time_ms in map(snapshot_time, _list(folder)) if time_ms is not None)
 
 
 def _read(file: Path) -> bytes:
@@ -434,9 +437,9 @@ def _sync(folder: Path) -> None:
     sync_directory(folder, if_supported=True)
 
 
-def _try_lock(handle: int) -> bool:
+def _try_lock(fd: int) -> bool:
     try:
-        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         return False
     return True
@@ -449,8 +452,8 @@ def _writing(root: Path) -> Iterator[None]:
         yield
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):
-            text = f"{error.filename or root} cannot be written: {error.strerror}."
-            raise Failure(f"{text} The remaining snapshots are intact.", ends_all=True) from None
+            message = f"{error.filename or root} cannot be written: {error.strerror}."
+            raise Failure(f"{message} The remaining snapshots are intact.", ends_all=True) from None
         raise Failure(
             f"{root} cannot be written: {error.strerror}. Earlier snapshots are intact. Free some "
             "space, and run the command again. To delete old snapshots, use "

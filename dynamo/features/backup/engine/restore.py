@@ -83,50 +83,50 @@ class RestoreRun:
 
     def list_new_buckets(self) -> list[SavedBucket]:
         """Return the buckets that the restore has to create."""
-        return [wanted for _, wanted in self._choose() if self._find(wanted) is None]
+        return [desired for _, desired in self._choose() if self._find(desired) is None]
 
     def list_empty_conflicts(self) -> list[str]:
         """Return the empty buckets that have the name of a saved one, and must be replaced."""
         return [
-            wanted.name
-            for wanted in self.list_new_buckets()
-            if (other := self._existing.get(wanted.name))
-            if next(self.link.list_records(other, "", None), None) is None
+            desired.name
+            for desired in self.list_new_buckets()
+            if (existing := self._existing.get(desired.name))
+            if next(self.link.list_records(existing, "", None), None) is None
         ]
 
     def list_id_collisions(self) -> list[str]:
         """Return the cluster's access keys that would gain access by sharing a saved key's id."""
-        new = (saved for saved, wanted in self._choose() if self._find(wanted) is None)
+        new_states = (state for state, desired in self._choose() if self._find(desired) is None)
         return sorted(
-            {key for saved in new for key in self.access.list_id_collisions(saved.bucket)}
+            {key for state in new_states for key in self.access.list_id_collisions(state.bucket)}
         )
 
     def count_overwritten(self) -> int:
         """Print the files that `--overwrite` would replace, and return their number."""
         with Bar(self.link.timing, in_bytes=True) as bar:
             self.progress = BackupProgress(bar)
-            for saved, wanted in self._choose():
-                if (target := self._find(wanted)) is not None:
-                    with self._reporting(wanted.name):
-                        _require_compatible(wanted, target)
-                        sender = self._make_sender(saved, target)
-                        attrs.evolve(sender, is_dry_run=True, verifies=False).send()
+            for state, desired in self._choose():
+                if (target := self._find(desired)) is not None:
+                    with self._reporting(desired.name):
+                        _require_compatible(desired, target)
+                        restorer = self._make_sender(state, target)
+                        attrs.evolve(restorer, is_dry_run=True, verifies=False).send()
         return self.progress.counts["overwritten"]
 
-    def run(self, replaced: Sequence[str]) -> Counter[str]:
+    def run(self, empty_buckets: Sequence[str]) -> Counter[str]:
         """Run the restore and return its counters. Raises `Failure`.
 
-        `replaced` lists existing empty buckets to replace with saved ones of the same name.
+        `empty_buckets` lists existing empty buckets to replace with saved ones of the same name.
         """
-        chosen = self._choose()
-        folder = self.snapshots.folder
+        selection = self._choose()
+        repo = self.snapshots.folder
         with Bar(self.link.timing, in_bytes=True) as bar:
             self.progress = self.access.progress = BackupProgress(bar)
-            self.progress.expect(pages.add_up(folder, [saved for saved, _ in chosen]).size)
+            self.progress.expect(pages.add_up(repo, [state for state, _ in selection]).size)
             self.access.restore_keys()
-            for saved, wanted in chosen:
-                with self._reporting(wanted.name):
-                    self._restore_bucket(saved, wanted, wanted.name in replaced)
+            for state, desired in selection:
+                with self._reporting(desired.name):
+                    self._restore_bucket(state, desired, desired.name in empty_buckets)
         if self.progress.counts["made private"]:
             warn(
                 f"The access of anonymous clients to {self.options.bucket} is not copied. "
@@ -158,23 +158,25 @@ class RestoreRun:
     def _choose(self) -> list[tuple[BucketState, SavedBucket]]:
         """Return (saved state, destination bucket) for each bucket to restore."""
         first_key = self.snapshots.chosen.catalog.first_key
-        chosen = []
-        for saved in self.snapshots.chosen.buckets:
-            if self.options.bucket in ("", saved.bucket.name):
-                wanted = restoring.renamed(saved.bucket, self.options.new_name or saved.bucket.name)
+        selection = []
+        for state in self.snapshots.chosen.buckets:
+            if self.options.bucket in ("", state.bucket.name):
+                desired = restoring.renamed(
+                    state.bucket, self.options.new_name or state.bucket.name
+                )
                 if first_key != self.cluster.first_key:
-                    wanted = restoring.with_owner(wanted, first_key)
-                chosen.append((saved, wanted))
-        return chosen
+                    desired = restoring.with_owner(desired, first_key)
+                selection.append((state, desired))
+        return selection
 
-    def _make_sender(self, saved: BucketState, target: SavedBucket | None) -> BucketRestorer:
+    def _make_sender(self, state: BucketState, target: SavedBucket | None) -> BucketRestorer:
         options = self.options
-        original = self._find(saved.bucket) if options.new_name else None
+        original = self._find(state.bucket) if options.new_name else None
         return BucketRestorer(
             self.link,
             self.snapshots,
             self.progress,
-            saved,
+            state,
             target,
             original,
             prefix=options.prefix,
@@ -184,54 +186,59 @@ class RestoreRun:
             is_private_copy=options.is_private_copy,
         )
 
-    def _restore_bucket(self, saved: BucketState, wanted: SavedBucket, replaces: bool) -> None:
+    def _restore_bucket(self, state: BucketState, desired: SavedBucket, replaces: bool) -> None:
         options = self.options
         counts = self.progress.counts
-        target = None if replaces else self._existing.get(wanted.name)
+        target = None if replaces else self._existing.get(desired.name)
         if target is not None:
-            _require_compatible(wanted, target)
-        settings, origin = self.access.plan_settings(saved.bucket, wanted.name, target)
+            _require_compatible(desired, target)
+        settings, origin = self.access.plan_settings(state.bucket, desired.name, target)
         if options.is_private_copy:
-            settings = self.access.make_private(wanted.name, settings, target)
-        wanted = with_settings(wanted, settings)
+            settings = self.access.make_private(desired.name, settings, target)
+        desired = with_settings(desired, settings)
         if target is None and not options.is_dry_run:
-            request = protocol.BucketToRestore(replace(wanted, entries=()), replaces)
+            request = protocol.BucketToRestore(replace(desired, entries=()), replaces)
             target = self.link.ask("buckets", request, SavedBucket)
-        planned = target or replace(wanted, id=b"dry run")
-        self.access.restore_bucket(saved.bucket, planned, settings, origin)
+        destination = target or replace(desired, id=b"dry run")
+        self.access.restore_bucket(state.bucket, destination, settings, origin)
         is_new = target is None or bool(target.document(restoring.RESTORING))
         if is_new:
-            self.access.restore_targets(wanted.entries, OfBucket(planned.name, planned.id))
-        elif differing := restoring.other_settings(wanted, planned):
-            say(f"{wanted.name} keeps its current settings. These differ: {names(differing)}.")
-        before = counts.copy()
-        self._make_sender(saved, target).send()
+            self.access.restore_targets(desired.entries, OfBucket(destination.name, destination.id))
+        elif differing_settings := restoring.other_settings(desired, destination):
+            say(
+                f"{desired.name} keeps its current settings. "
+                f"These differ: {names(differing_settings)}."
+            )
+        counts_before = counts.copy()
+        self._make_sender(state, target).send()
         lifecycle = target.document(LIFECYCLE) if target else ""
         if is_new and not options.is_passive:
-            lifecycle = lifecycle or wanted.document(LIFECYCLE)
-        if lifecycle or planned.document(VERSIONING):
-            self._check_visibility(saved, wanted.name, target, lifecycle)
+            lifecycle = lifecycle or desired.document(LIFECYCLE)
+        if lifecycle or destination.document(VERSIONING):
+            self._check_visibility(state, desired.name, target, lifecycle)
         if target is None or options.is_dry_run:
             return
-        restored = counts["restored"] - before["restored"]
-        say(f"{wanted.name}: {format_count(restored, 'file')} restored")
-        if restored and target.document(LIFECYCLE):
-            say(f"{wanted.name} has lifecycle rules, which may delete old files again.")
-        if is_new and counts["failed"] == before["failed"]:
-            self._finish(wanted, target)
+        restored_count = counts["restored"] - counts_before["restored"]
+        say(f"{desired.name}: {format_count(restored_count, 'file')} restored")
+        if restored_count and target.document(LIFECYCLE):
+            say(f"{desired.name} has lifecycle rules, which may delete old files again.")
+        if is_new and counts["failed"] == counts_before["failed"]:
+            self._finish(desired, target)
 
     def _check_visibility(
-        self, saved: BucketState, name: str, target: SavedBucket | None, lifecycle: str
+        self, state: BucketState, name: str, target: SavedBucket | None, lifecycle: str
     ) -> None:
         prefix = self.options.prefix
         has_hidden = False
-        listed = self.link.list_records(target, prefix[:-1], None) if target else ()
-        held = takewhile(lambda record: record.key[: len(prefix)] <= prefix, listed)
-        records = self.snapshots.list_records(saved.indexes, prefix)
-        for key, obstacle in find_obstacles(records, held, lifecycle, self.cluster.now_ms):
-            kind, reason = _OBSTACLES[obstacle]
-            self.progress.count(kind, line=f"{name}/{key}: {reason}")
-            has_hidden |= kind == "hidden"
+        listing = self.link.list_records(target, prefix[:-1], None) if target else ()
+        cluster_records = takewhile(lambda record: record.key[: len(prefix)] <= prefix, listing)
+        records = self.snapshots.list_records(state.indexes, prefix)
+        for key, obstacle in find_obstacles(
+            records, cluster_records, lifecycle, self.cluster.now_ms
+        ):
+            category, reason = _OBSTACLES[obstacle]
+            self.progress.count(category, line=f"{name}/{key}: {reason}")
+            has_hidden |= category == "hidden"
         if has_hidden:
             path = f"{name}/{prefix}"
             if prefix and not prefix.endswith("/") and key != prefix:
@@ -241,20 +248,25 @@ class RestoreRun:
                 f"--as-of {timestamp(self.snapshots.chosen.time_ms)}"
             )
 
-    def _finish(self, wanted: SavedBucket, target: SavedBucket) -> None:
-        active = {name: text for name in restoring.ACTIVE if (text := wanted.document(name))}
-        request = protocol.BucketToFinish(target.name, target.id, active)
+    def _finish(self, desired: SavedBucket, target: SavedBucket) -> None:
+        documents = {name: text for name in restoring.ACTIVE if (text := desired.document(name))}
+        request = protocol.BucketToFinish(target.name, target.id, documents)
         is_passive = self.options.is_passive
         self.link.ask("finish", replace(request, documents={}) if is_passive else request)
-        if active:
-            what = names([_ACTS[name] for name in active])
-            say(f"{wanted.name}: Its {what} {'are left out' if is_passive else 'are now active'}.")
+        if documents:
+            features = names([_ACTS[name] for name in documents])
+            say(
+                f"{desired.name}: Its {features} "
+                f"{'are left out' if is_passive else 'are now active'}."
+            )
 
 
-def _require_compatible(wanted: SavedBucket, existing: SavedBucket) -> None:
+def _require_compatible(desired: SavedBucket, existing: SavedBucket) -> None:
     """Raise `Failure` unless a saved bucket can be restored into this existing bucket."""
     advice = "It is unchanged. To restore a copy, name the bucket and add --as NAME."
-    if existing.created_ms != wanted.created_ms:
+    if existing.created_ms != desired.created_ms:
         raise Failure(f"The cluster has another bucket of this name, with files. {advice}")
-    if lacking := restoring.lacking_settings(wanted, existing):
-        raise Failure(f"The saved files need {names(lacking)}, which the bucket lacks. {advice}")
+    if missing_settings := restoring.lacking_settings(desired, existing):
+        raise Failure(
+            f"The saved files need {names(missing_settings)}, which the bucket lacks. {advice}"
+        )

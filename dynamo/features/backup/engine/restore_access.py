@@ -62,9 +62,9 @@ _KEY_FIELDS = {
 }
 
 
-def warn(text: str) -> None:
+def warn(message: str) -> None:
     """Print a warning, escaping control characters in untrusted names."""
-    session.warn(printable(text))
+    session.warn(printable(message))
 
 
 class AccessRestore:
@@ -78,37 +78,37 @@ class AccessRestore:
 
     def __init__(
         self,
-        link: BackupClient,
+        client: BackupClient,
         history: PermissionHistory,
         cluster: Catalog,
         *,
         is_whole: bool,
         is_dry_run: bool,
     ) -> None:
-        self._link = link
+        self._link = client
         self._history = history
         self._cluster = PermissionIndex(cluster)
         self._is_whole = is_whole
         self._is_dry_run = is_dry_run
         self._keys: dict[str, KeyPlan] = {}
         for key_id, key in history.keys.items():
-            held = self._cluster.entries[b""].get(key_entry_name(key_id))
-            secret = self._secret_of(held) if held else ""
-            self._keys[key_id] = plan_key(key, held, secret, adds=is_whole)
+            existing = self._cluster.entries[b""].get(key_entry_name(key_id))
+            secret = self._secret_of(existing) if existing else ""
+            self._keys[key_id] = plan_key(key, existing, secret, adds=is_whole)
         self._grants = GrantPlanner(history, self._cluster, self._keys)
 
     def _secret_of(self, entry: EntryState) -> str:
         return secret_of(entry, (*self._cluster.catalog.sealing_keys, *self._history.sealing_keys))
 
-    def _fail(self, text: str) -> None:
-        say(text)
+    def _fail(self, message: str) -> None:
+        say(message)
         self.progress.count("permissions")
 
     @property
     def is_exposing(self) -> bool:
         """True if the saved cluster required access keys, and this one does not."""
-        present = self._cluster.catalog.permissions
-        is_open = present is not None and not present.requires_keys
+        permissions = self._cluster.catalog.permissions
+        is_open = permissions is not None and not permissions.requires_keys
         return is_open and self._history.chosen.permissions.requires_keys
 
     def find_newer_copy(self) -> int | None:
@@ -119,15 +119,17 @@ class AccessRestore:
 
     def list_id_collisions(self, bucket: SavedBucket) -> list[str]:
         """Return the cluster's access keys that would gain access by sharing a saved key's id."""
-        held = self._cluster.entries[b""]
-        texts = "".join(settings.settings_of(bucket).values())
+        cluster_entries = self._cluster.entries[b""]
+        settings_text = "".join(settings.settings_of(bucket).values())
         return [
             key_id
             for key_id, plan in self._keys.items()
             if plan.status != "present" and plan.result and self._history.keys[key_id].saved
-            if key_id == bucket.properties.get("owner") or key_id in texts
-            if not (owns_all := held.get(Right(ALL_BUCKETS, key_id, "owner").entry_name))
-            or owns_all.is_deleted
+            if key_id == bucket.properties.get("owner") or key_id in settings_text
+            if not (
+                owner_grant := cluster_entries.get(Right(ALL_BUCKETS, key_id, "owner").entry_name)
+            )
+            or owner_grant.is_deleted
         ]
 
     def restore_keys(self) -> None:
@@ -147,23 +149,32 @@ class AccessRestore:
         trust = TrustPlanner(self._history, self._cluster, self._keys)
         self._apply_trust(trust.plan_removals())
         grants = list(self._grants.plan(GrantScope(), GrantScope()))
-        early = [each for each in grants if each.outcome in ("removed", "recorded")]
-        self._apply_grants(early, "all buckets")
+        revocations = [grant for grant in grants if grant.outcome in ("removed", "recorded")]
+        self._apply_grants(revocations, "all buckets")
         for key_id, plan in self._keys.items():
             self._restore_key(key_id, plan)
         if self._is_whole:
-            late = (each for each in grants if each.outcome not in ("removed", "recorded"))
-            self._apply_grants(list(late), "all buckets")
+            additions = (grant for grant in grants if grant.outcome not in ("removed", "recorded"))
+            self._apply_grants(list(additions), "all buckets")
             self.restore_targets(self._history.chosen.catalog.entries, None)
             self._apply_trust(trust.plan_additions())
-        elif absent := [key_id for key_id, plan in self._keys.items() if plan.status == "absent"]:
-            warn(f"Only a restore without a bucket name creates the missing keys: {names(absent)}.")
+        elif absent_keys := [
+            key_id for key_id, plan in self._keys.items() if plan.status == "absent"
+        ]:
+            warn(
+                f"Only a restore without a bucket name creates the missing keys: "
+                f"{names(absent_keys)}."
+            )
         self._retire_tokens()
 
     def _restore_logouts(self) -> None:
-        held = self._cluster.permissions.logouts
-        newest = self._history.logouts.most_common(LOGOUTS_MAX)
-        logouts = [(name, time_ms) for name, time_ms in newest if time_ms > held.get(name, 0)]
+        cluster_logouts = self._cluster.permissions.logouts
+        saved_logouts = self._history.logouts.most_common(LOGOUTS_MAX)
+        logouts = [
+            (name, time_ms)
+            for name, time_ms in saved_logouts
+            if time_ms > cluster_logouts.get(name, 0)
+        ]
         for start in range(0, len(logouts), ENTRIES_MAX):
             request = EntriesToRestore(logouts=tuple(logouts[start : start + ENTRIES_MAX]))
             if not self._link.ask("entries", request, list[Outcome]):
@@ -171,45 +182,45 @@ class AccessRestore:
                 return
 
     def _restore_key(self, key_id: str, plan: KeyPlan) -> None:
-        saved = self._history.keys[key_id].saved
-        held = plan.held
-        wanted = plan.wanted
-        if wanted is not None:
-            if not self._apply([EntryChange(wanted, held.stamp if held else 0)]):
-                self._keys[key_id] = KeyPlan("conflict", held)
+        saved_entry = self._history.keys[key_id].saved
+        existing = plan.held
+        desired = plan.wanted
+        if desired is not None:
+            if not self._apply([EntryChange(desired, existing.stamp if existing else 0)]):
+                self._keys[key_id] = KeyPlan("conflict", existing)
                 return
-            if held is None or held.is_deleted:
-                self.progress.count("keys", int(not wanted.is_deleted))
-            elif wanted.is_deleted:
+            if existing is None or existing.is_deleted:
+                self.progress.count("keys", int(not desired.is_deleted))
+            elif desired.is_deleted:
                 warn(f"The key {key_id} is revoked, because the backup records its revocation.")
                 return
-            elif changed := self._compare_keys(held, wanted):
-                warn(f"The key {key_id} gets its {changed} from the backup, which is newer.")
+            elif changed_fields := self._compare_keys(existing, desired):
+                warn(f"The key {key_id} gets its {changed_fields} from the backup, which is newer.")
         if plan.status == "conflict":
             (self._fail if self._is_whole else warn)(
                 f"The cluster has its own key {key_id}, and keeps it. Its secret or policy differs "
                 "from the saved one, and may be one that was replaced. If so, correct it with "
                 "`dynamo key rotate` or `dynamo key policy`, and restore again."
             )
-        elif saved is None or not self._is_whole:
+        elif saved_entry is None or not self._is_whole:
             return
         elif plan.status == "revoked":
             warn(f"The key {key_id} is not restored, because it was revoked after the snapshot.")
-        elif changed := self._compare_keys(saved, wanted or held or saved):
-            warn(f"The key {key_id} keeps changes to its {changed} made after the snapshot.")
+        elif changed_fields := self._compare_keys(saved_entry, desired or existing or saved_entry):
+            warn(f"The key {key_id} keeps changes to its {changed_fields} made after the snapshot.")
 
     def _compare_keys(self, first: EntryState, second: EntryState) -> str:
         """List the fields that differ between two states of an access key."""
         old = decode_key(first.content)
         new = decode_key(second.content)
-        found = [word for f, word in _KEY_FIELDS.items() if getattr(old, f) != getattr(new, f)]
-        return names(["secret"] * (self._secret_of(first) != self._secret_of(second)) + found)
+        labels = [label for f, label in _KEY_FIELDS.items() if getattr(old, f) != getattr(new, f)]
+        return names(["secret"] * (self._secret_of(first) != self._secret_of(second)) + labels)
 
     def _retire_tokens(self) -> None:
         if self._is_dry_run:
             return
-        known = self._cluster.permissions.former_tokens
-        for digest in sorted(self._history.former_tokens.difference(known)):
+        known_tokens = self._cluster.permissions.former_tokens
+        for digest in sorted(self._history.former_tokens.difference(known_tokens)):
             request = EntriesToRestore(former_token=digest)
             if "differs" in self._link.ask("entries", request, list[Outcome]):
                 self._fail(
@@ -219,28 +230,28 @@ class AccessRestore:
 
     def _apply(self, changes: Iterable[EntryChange]) -> bool:
         """Send changes to the cluster. Return True if it has accepted all of them."""
-        waiting = tuple(changes)
-        is_done = True
-        for at in range(0, len(waiting), ENTRIES_MAX):
-            batch = waiting[at : at + ENTRIES_MAX]
+        pending_changes = tuple(changes)
+        is_accepted = True
+        for start in range(0, len(pending_changes), ENTRIES_MAX):
+            batch = pending_changes[start : start + ENTRIES_MAX]
             for change, outcome in zip(batch, self._send(batch), strict=True):
                 entry = change.wanted
                 if outcome != "differs":
-                    stored = replace(entry, restored=entry.stamp)
-                    self._cluster.entries[entry.bucket_id][entry.name] = stored
+                    stored_entry = replace(entry, restored=entry.stamp)
+                    self._cluster.entries[entry.bucket_id][entry.name] = stored_entry
                     continue
-                is_done = False
+                is_accepted = False
                 right = right_of(entry.name)
-                what = (
+                subject = (
                     f"A permission of the key {right.key_id}" if right else _name_entry(entry.name)
                 )
-                why = "It changed during the restore. Run the command again."
+                reason = "It changed during the restore. Run the command again."
                 if self._cluster.catalog.permissions is None:
-                    why = (
+                    reason = (
                         "It was revoked in the cluster, or needs release 0.5 or later on the node."
                     )
-                self._fail(f"{what} could not be updated. {why}")
-        return is_done
+                self._fail(f"{subject} could not be updated. {reason}")
+        return is_accepted
 
     def _send(self, changes: tuple[EntryChange, ...]) -> Iterator[Outcome]:
         if self._is_dry_run:
@@ -253,33 +264,40 @@ class AccessRestore:
 
     def _send_to_old_node(self, change: EntryChange) -> Outcome:
         """Apply a permission change on a release 0.4 node, which can only create new entries."""
-        wanted = change.wanted
-        if wanted.is_deleted:
+        desired = change.wanted
+        if desired.is_deleted:
             return "differs" if change.seen else "same"
         if change.seen:
-            held = self._cluster.entries[wanted.bucket_id][wanted.name]
-            return "differs" if wanted.content and self._compare_keys(held, wanted) else "same"
-        if wanted.name.startswith(IDENTITY_PREFIXES):
+            existing = self._cluster.entries[desired.bucket_id][desired.name]
+            return (
+                "differs" if desired.content and self._compare_keys(existing, desired) else "same"
+            )
+        if desired.name.startswith(IDENTITY_PREFIXES):
             return "differs"
-        if wanted.content and decode_key(wanted.content).policy:
+        if desired.content and decode_key(desired.content).policy:
             return "differs"
-        entry = SavedEntry(name_in(wanted.name, wanted.bucket_id), wanted.content)
+        entry = SavedEntry(name_in(desired.name, desired.bucket_id), desired.content)
         outcome: Outcome = self._link.ask("entries", EntriesToRestore((entry,)), list[Outcome])[0]
         return outcome
 
-    def _apply_grants(self, plans: Sequence[GrantPlan], where: str) -> None:
-        refused = {key_id for key_id, key in self._keys.items() if key.status == "conflict"}
+    def _apply_grants(self, plans: Sequence[GrantPlan], scope: str) -> None:
+        conflicting_keys = {
+            key_id for key_id, key in self._keys.items() if key.status == "conflict"
+        }
         self._apply(
             plan.change
             for plan in plans
-            if plan.change and not (plan.outcome == "added" and plan.right.key_id in refused)
+            if plan.change
+            and not (plan.outcome == "added" and plan.right.key_id in conflicting_keys)
         )
         for plan in plans:
-            if text := _GRANT_OUTCOMES.get(plan.outcome):
+            if message := _GRANT_OUTCOMES.get(plan.outcome):
                 right = plan.right
                 report = self._fail if plan.outcome == "conflict" else warn
-                place = f"{where}/{right.prefix}" if right.prefix else where
-                report(f"The {right.right} permission of key {right.key_id} in {place} {text}")
+                location = f"{scope}/{right.prefix}" if right.prefix else scope
+                report(
+                    f"The {right.right} permission of key {right.key_id} in {location} {message}"
+                )
 
     def _apply_trust(self, plans: Iterable[TrustPlan]) -> None:
         for name, outcome, change in plans:
@@ -304,15 +322,15 @@ class AccessRestore:
             name = entry.name
             if key_id_of(name) or right_of(name) or name.startswith(IDENTITY_PREFIXES):
                 continue
-            saved = history.chosen.entries[b""].get(name)
-            revoked = max(history.revoked[""][name], self._cluster.revoked[""][name])
-            if saved is not None and saved.made <= revoked:
+            saved_entry = history.chosen.entries[b""].get(name)
+            revoked_at = max(history.revoked[""][name], self._cluster.revoked[""][name])
+            if saved_entry is not None and saved_entry.made <= revoked_at:
                 warn(f"{_name_entry(name)} is not restored, because it was deleted since.")
             elif not self._is_dry_run:
-                latest = SavedEntry(name, history.targets.get(name, entry).content)
-                request = EntriesToRestore((latest,), of=bucket)
+                latest_entry = SavedEntry(name, history.targets.get(name, entry).content)
+                request = EntriesToRestore((latest_entry,), of=bucket)
                 differs = "differs" in self._link.ask("entries", request, list[Outcome])
-                if (differs or latest != entry) and not name.startswith(BOOTSTRAP_PREFIX):
+                if (differs or latest_entry != entry) and not name.startswith(BOOTSTRAP_PREFIX):
                     warn(f"{_name_entry(name)} keeps a change that was made after the snapshot.")
 
     def plan_settings(
@@ -324,53 +342,61 @@ class AccessRestore:
         """
         target_id = target and target.id
         cluster = self._cluster
-        chosen = self._history.chosen
-        if saved.id == target_id and cluster.is_of(chosen.catalog.births):
+        snapshot = self._history.chosen
+        if saved.id == target_id and cluster.is_of(snapshot.catalog.births):
             return settings.settings_of(saved), AccessOrigin()
-        in_backup = [
+        revisions = [
             access
             for (births, _), access in self._history.settings[saved.name].items()
             if access.created_ms == saved.created_ms
             if not (access.id == target_id and cluster.is_of(births))
         ]
-        in_cluster = [
+        cluster_settings = [
             access.settings
             for access in cluster.buckets.values()
             if (access.name, access.created_ms) == (saved.name, saved.created_ms)
             if access.id != target_id
         ]
         intersect = partial(settings.intersect_settings, saved.name)
-        exact = reduce(intersect, (a.settings for a in in_backup), settings.settings_of(saved))
-        wanted = reduce(intersect, in_cluster, exact)
-        own = chosen.buckets[saved.id].revision if saved.id in chosen.buckets else 0
-        latest = max((access.revision for access in in_backup), default=0)
-        origin = AccessOrigin((latest, own), is_exact=wanted == exact)
-        for difference in _compare_settings(settings.settings_of(saved), wanted):
+        backup_settings = reduce(
+            intersect, (a.settings for a in revisions), settings.settings_of(saved)
+        )
+        desired = reduce(intersect, cluster_settings, backup_settings)
+        saved_revision = snapshot.buckets[saved.id].revision if saved.id in snapshot.buckets else 0
+        latest_revision = max((access.revision for access in revisions), default=0)
+        origin = AccessOrigin(
+            (latest_revision, saved_revision), is_exact=desired == backup_settings
+        )
+        for difference in _compare_settings(settings.settings_of(saved), desired):
             warn(f"Access to {saved.name} was restricted after the snapshot: {difference}")
-        if not in_cluster and target is None and cluster.is_of(chosen.catalog.births):
+        if not cluster_settings and target is None and cluster.is_of(snapshot.catalog.births):
             warn(
                 f"The cluster no longer has the last access settings of {saved.name}. If they were "
                 "restricted after the last backup, restrict them again."
             )
         if name != saved.name:
-            added = self._confine_keys(saved.name, name)
-            wanted = settings.rename_settings(wanted, saved.name, name, added)
-        return wanted, origin
+            denials = self._confine_keys(saved.name, name)
+            desired = settings.rename_settings(desired, saved.name, name, denials)
+        return desired, origin
 
-    def make_private(self, name: str, wanted: Settings, target: SavedBucket | None) -> Settings:
+    def make_private(self, name: str, desired: Settings, target: SavedBucket | None) -> Settings:
         """Remove anonymous access from a copy's settings, unless a client has published the copy.
 
         Raises `PolicyError`.
         """
-        held = self._cluster.buckets.get(target.id) if target else None
-        if held and held.is_local and anonymous.make_private(name, held.settings) != held.settings:
-            return wanted
-        private = anonymous.make_private(name, wanted)
-        if private != wanted:
+        existing = self._cluster.buckets.get(target.id) if target else None
+        if (
+            existing
+            and existing.is_local
+            and anonymous.make_private(name, existing.settings) != existing.settings
+        ):
+            return desired
+        private_settings = anonymous.make_private(name, desired)
+        if private_settings != desired:
             self.progress.count("made private")
-        return private
+        return private_settings
 
-    def _confine_keys(self, old: str, new: str) -> list[Statement]:
+    def _confine_keys(self, old_name: str, new_name: str) -> list[Statement]:
         """Return bucket policy statements that enforce identity policies on a renamed bucket."""
         entries = list(self._cluster.live_entries())
         for key_id, key in self._history.keys.items():
@@ -382,47 +408,59 @@ class AccessRestore:
             if (holder := key_id_of(entry.name)) and not entry.is_deleted
             if (policy := decode_key(entry.content).policy)
         )
-        found: dict[str, list[Statement]] = {}
+        denials_by_key: dict[str, list[Statement]] = {}
         for key_id, policy in policies:
-            if (added := confine_key(key_id, policy, old, new)) is not None:
-                found.setdefault(key_id, []).extend(added)
-        for key_id, added in found.items():
-            result = f"The key may have less access to {new}. `dynamo key policy` changes that."
-            if added:
-                result = f"The bucket policy of {new} gets a Deny, so that the key gains no access."
-            warn(f"The policy of the key {key_id} treats {old} and {new} differently. {result}")
-        return [statement for key_id in sorted(found) for statement in found[key_id]]
+            if (denials := confine_key(key_id, policy, old_name, new_name)) is not None:
+                denials_by_key.setdefault(key_id, []).extend(denials)
+        for key_id, denials in denials_by_key.items():
+            effect = (
+                f"The key may have less access to {new_name}. `dynamo key policy` changes that."
+            )
+            if denials:
+                effect = (
+                    f"The bucket policy of {new_name} gets a Deny, so that the key gains no access."
+                )
+            warn(
+                f"The policy of the key {key_id} treats {old_name} and {new_name} differently. "
+                f"{effect}"
+            )
+        return [
+            statement for key_id in sorted(denials_by_key) for statement in denials_by_key[key_id]
+        ]
 
     def restore_bucket(
-        self, saved: SavedBucket, target: SavedBucket, wanted: Settings, origin: AccessOrigin
+        self, saved: SavedBucket, target: SavedBucket, desired: Settings, origin: AccessOrigin
     ) -> None:
         """Restore a bucket's access settings and grants. Raises `Failure` and `PolicyError`."""
         name = target.name
-        present = settings.settings_of(target)
+        current_settings = settings.settings_of(target)
         is_copy = name != saved.name
-        held = self._cluster.buckets.get(target.id)
-        change: AccessChange | None = AccessChange(wanted, wanted, origin)
-        if held is not None:
-            change = settings.plan_access(held, wanted, origin, is_copy=is_copy)
+        existing = self._cluster.buckets.get(target.id)
+        change: AccessChange | None = AccessChange(desired, desired, origin)
+        if existing is not None:
+            change = settings.plan_access(existing, desired, origin, is_copy=is_copy)
         if change is not None:
             if not self._is_dry_run:
                 request = EntriesToRestore(of=OfBucket(name, target.id), access=change)
                 self._link.ask("entries", request, list[Outcome])
-            for difference in _compare_settings(present, change.wanted):
+            for difference in _compare_settings(current_settings, change.wanted):
                 warn(f"{name} gets newer access settings: {difference}")
-            present = change.wanted
-        for difference in _compare_settings(wanted, present):
+            current_settings = change.wanted
+        for difference in _compare_settings(desired, current_settings):
             warn(f"{name} keeps its current access settings: {difference}")
         plans = list(
             self._grants.plan(GrantScope(saved.name, saved.id), GrantScope(name, target.id))
         )
-        if is_copy and settings.intersect_settings(name, present, wanted) != present:
+        if (
+            is_copy
+            and settings.intersect_settings(name, current_settings, desired) != current_settings
+        ):
             raise Failure(
                 f"The bucket grants more access than {saved.name} did, so nothing was restored "
                 "into it. Choose another name with --as."
             )
         self._apply_grants(plans, name)
-        if held is None:
+        if existing is None:
             self._check_owner(target)
             if is_copy:
                 say(f"{name} gets the permissions, policy and ACLs of {saved.name}.")
@@ -438,24 +476,24 @@ class AccessRestore:
 
     def list_other_keys(self) -> list[str]:
         """Return the keys that the snapshot lacks, and that may have access to any new bucket."""
-        found = set()
+        key_ids = set()
         for name, entry in self._cluster.entries[b""].items():
             if entry.is_deleted:
                 continue
             if right := right_of(name):
-                found.add(right.key_id)
+                key_ids.add(right.key_id)
             elif (key_id := key_id_of(name)) and decode_key(entry.content).policy:
-                found.add(key_id)
-        return sorted(found - {k for k, plan in self._keys.items() if plan.status == "present"})
+                key_ids.add(key_id)
+        return sorted(key_ids - {k for k, plan in self._keys.items() if plan.status == "present"})
 
 
 def _name_entry(name: str) -> str:
-    kind, _, rest = name[1:].partition("/")
-    return f"The {'trust rule' if name.startswith(TRUST_PREFIX) else kind} {rest}"
+    entry_type, _, entry_id = name[1:].partition("/")
+    return f"The {'trust rule' if name.startswith(TRUST_PREFIX) else entry_type} {entry_id}"
 
 
 def _compare_settings(old: Settings, new: Settings) -> Iterator[str]:
     for name in sorted({*old, *new}):
         if old.get(name) != new.get(name):
-            before, after = (" ".join(each.get(name, "none").split()) for each in (old, new))
+            before, after = (" ".join(version.get(name, "none").split()) for version in (old, new))
             yield f"`{name}` is {after} instead of {before}."

@@ -13,34 +13,40 @@ RANGE_BYTES = 16 * 1024 * 1024
 
 
 def find_unreadable(
-    link: BackupClient, bucket: SavedBucket, records: list[SavedRecord]
+    client: BackupClient, bucket: SavedBucket, records: list[SavedRecord]
 ) -> dict[str, list[int]]:
     """Return the indexes of the unreadable versions, by record key."""
-    found = {}
-    for at in range(0, len(records), RECORDS_MAX):
-        batch = records[at : at + RECORDS_MAX]
-        wanted = RecordsWanted(bucket.name, bucket.id, [(r.key, r.version_id) for r in batch])
-        for saved, held in zip(batch, link.ask("records", wanted, list[SavedRecord]), strict=True):
-            bad = [v for v in held.versions if v.chunks and not _is_readable(link, bucket, held, v)]
-            numbers = [
-                number
-                for number, version in enumerate(saved.versions)
-                if held.problem or any(is_same_version(version, each) for each in bad)
+    repairs = {}
+    for start in range(0, len(records), RECORDS_MAX):
+        batch = records[start : start + RECORDS_MAX]
+        request = RecordsWanted(bucket.name, bucket.id, [(r.key, r.version_id) for r in batch])
+        for saved, existing in zip(
+            batch, client.ask("records", request, list[SavedRecord]), strict=True
+        ):
+            unreadable = [
+                v
+                for v in existing.versions
+                if v.chunks and not _is_readable(client, bucket, existing, v)
             ]
-            if numbers:
-                found[saved.name] = numbers
-    return found
+            indexes = [
+                index
+                for index, version in enumerate(saved.versions)
+                if existing.problem or any(is_same_version(version, v) for v in unreadable)
+            ]
+            if indexes:
+                repairs[saved.name] = indexes
+    return repairs
 
 
 def _is_readable(
-    link: BackupClient, bucket: SavedBucket, record: SavedRecord, version: SavedVersion
+    client: BackupClient, bucket: SavedBucket, record: SavedRecord, version: SavedVersion
 ) -> bool:
-    names = bucket.name, bucket.id, record.key, record.version_id, version.stamp, version.etag
+    version_ref = bucket.name, bucket.id, record.key, record.version_id, version.stamp, version.etag
     is_readable = True
     for start in range(0, version.size, RANGE_BYTES):
         stop = min(start + RANGE_BYTES, version.size)
         try:
-            is_readable &= link.is_readable(ContentWanted(*names, start, stop))
+            is_readable &= client.is_readable(ContentWanted(*version_ref, start, stop))
         except Failure as failure:
             if failure.ends_all:
                 raise

@@ -20,33 +20,36 @@ SETBACKS_MAX = 20
 
 
 def save_segments(
-    link: BackupClient, folder: BackupRepository, catalog: Catalog, base: Catalog | None
+    client: BackupClient, repo: BackupRepository, catalog: Catalog, base: Catalog | None
 ) -> Catalog:
     """Store the segments that the snapshot `base` lacks. Return the catalog to save with them."""
     pieces = {
         segment.digest: segment.piece
         for segment in (base.segments if base and catalog.segments else ())
-        if segment.piece and folder.has(segment.piece)
+        if segment.piece and repo.has(segment.piece)
     }
 
-    def store(segment: RevocationSegment) -> None:
-        folder.raise_format(SEGMENTED_FORMAT)
-        pieces[segment.digest] = folder.put(segment.content)
+    def store_segment(segment: RevocationSegment) -> None:
+        repo.raise_format(SEGMENTED_FORMAT)
+        pieces[segment.digest] = repo.put(segment.content)
 
-    catalog = _fetch_missing(link, catalog, pieces, store)
-    saved = (RevocationSegment(each.digest, piece=pieces[each.digest]) for each in catalog.segments)
-    return replace(catalog, segments=tuple(saved))
+    catalog = _fetch_missing(client, catalog, pieces, store_segment)
+    segments = (
+        RevocationSegment(segment.digest, piece=pieces[segment.digest])
+        for segment in catalog.segments
+    )
+    return replace(catalog, segments=tuple(segments))
 
 
-def read_whole_catalog(link: BackupClient) -> Catalog:
+def read_whole_catalog(client: BackupClient) -> Catalog:
     """Fetch the cluster's catalog with all revocations."""
     contents: dict[int, bytes] = {}
 
-    def store(segment: RevocationSegment) -> None:
+    def store_segment(segment: RevocationSegment) -> None:
         contents[segment.digest] = segment.content
 
-    catalog = _fetch_missing(link, link.read_catalog(), contents, store)
-    return join_segments(catalog, [contents[each.digest] for each in catalog.segments])
+    catalog = _fetch_missing(client, client.read_catalog(), contents, store_segment)
+    return join_segments(catalog, [contents[segment.digest] for segment in catalog.segments])
 
 
 def list_pieces(catalog: Catalog) -> list[StoredPiece]:
@@ -70,28 +73,28 @@ def join_segments(catalog: Catalog, contents: Iterable[bytes]) -> Catalog:
 
 
 def _fetch_missing(
-    link: BackupClient,
+    client: BackupClient,
     catalog: Catalog,
-    known: Collection[int],
-    store: Callable[[RevocationSegment], None],
+    known_digests: Collection[int],
+    store_segment: Callable[[RevocationSegment], None],
 ) -> Catalog:
-    """Read catalogs until all segments of one are `known`, to which `store` adds.
+    """Read catalogs until all segments of one are `known_digests`, to which `store_segment` adds.
 
     Parts of different catalogs could all lack a key that was revoked and created again in between.
     """
-    fewest = inf
+    fewest_missing = inf
     setbacks = 0
-    while missing := sum(segment.digest not in known for segment in catalog.segments):
-        setbacks += missing >= fewest
-        fewest = min(fewest, missing)
+    while missing_count := sum(segment.digest not in known_digests for segment in catalog.segments):
+        setbacks += missing_count >= fewest_missing
+        fewest_missing = min(fewest_missing, missing_count)
         if setbacks > SETBACKS_MAX:
             raise Failure(
                 "Keys and buckets are being deleted faster than their revocations can be read. "
                 "Run the command again.",
                 TRY_LATER,
             )
-        catalog = link.read_catalog(frozenset(known))
+        catalog = client.read_catalog(frozenset(known_digests))
         for segment in catalog.segments:
             if segment.content:
-                store(segment)
+                store_segment(segment)
     return catalog

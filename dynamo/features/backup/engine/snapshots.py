@@ -31,55 +31,60 @@ _COMPARED_MAX = 1_000_000
 class Snapshots:
     """The snapshot being restored, with lookups in all other snapshots."""
 
-    def __init__(self, folder: BackupRepository, chosen: BackupState, now: float) -> None:
-        self.folder = folder
-        self.chosen = chosen
+    def __init__(self, repo: BackupRepository, selected: BackupState, now: float) -> None:
+        self.folder = repo
+        self.chosen = selected
         self._now = now
         self.unreadable: list[int] = []
         """The times of the damaged snapshots, from the chosen one on."""
         self._added: Container[StoredPiece] = ()
         """The revocation segments of the snapshot that was last added to `history`."""
-        self.history = PermissionHistory(self._index(chosen))
+        self.history = PermissionHistory(self._index(selected))
         self._buckets = defaultdict[str, dict[int, tuple[int, Indexes]]](dict)
         """Creation time and indexes of each bucket, by bucket name and snapshot time."""
-        self._read_page = lru_cache(_CACHED_PAGES)(partial(pages.read_page, folder))
-        times = folder.list_snapshots()
+        self._read_page = lru_cache(_CACHED_PAGES)(partial(pages.read_page, repo))
+        times = repo.list_snapshots()
         for time_ms in times:
             self._add(time_ms)
         # An interrupted backup has read the permissions too, but its buckets may be outdated.
-        state = folder.read_unfinished()
-        if state is not None and state.time_ms > times[-1]:
-            self._add_permissions(state, self._index(state))
+        snapshot = repo.read_unfinished()
+        if snapshot is not None and snapshot.time_ms > times[-1]:
+            self._add_permissions(snapshot, self._index(snapshot))
 
     def _add(self, time_ms: int) -> None:
         if time_ms == self.chosen.time_ms:
             self._add_permissions(self.chosen, self.history.chosen)
             return
         try:
-            state = self.folder.read_snapshot(time_ms)
+            snapshot = self.folder.read_snapshot(time_ms)
         except BackupFileDamaged:
             if time_ms > self.chosen.time_ms:
                 self.unreadable.append(time_ms)
             return
-        self._add_permissions(state, self._index(state))
-        for each in state.buckets:
-            self._buckets[each.bucket.name][time_ms] = each.bucket.created_ms, each.indexes
+        self._add_permissions(snapshot, self._index(snapshot))
+        for state in snapshot.buckets:
+            self._buckets[state.bucket.name][time_ms] = state.bucket.created_ms, state.indexes
 
-    def _add_permissions(self, state: BackupState, index: PermissionIndex) -> None:
-        self.history.add(index, state.time_ms)
-        self._added = set(revocations.list_pieces(state.catalog))
+    def _add_permissions(self, snapshot: BackupState, index: PermissionIndex) -> None:
+        self.history.add(index, snapshot.time_ms)
+        self._added = set(revocations.list_pieces(snapshot.catalog))
 
-    def _index(self, state: BackupState) -> PermissionIndex:
+    def _index(self, snapshot: BackupState) -> PermissionIndex:
         """Index a snapshot's permissions, without the segments of the previous one."""
         contents = []
-        for piece in revocations.list_pieces(state.catalog):
+        for piece in revocations.list_pieces(snapshot.catalog):
             try:
                 if piece not in self._added:
                     contents.append(self.folder.get(piece))
             except BackupFileDamaged:
-                if state.time_ms >= self.chosen.time_ms and state.time_ms not in self.unreadable:
-                    self.unreadable.append(state.time_ms)
-        catalog = replace(state.catalog, buckets=tuple(each.bucket for each in state.buckets))
+                if (
+                    snapshot.time_ms >= self.chosen.time_ms
+                    and snapshot.time_ms not in self.unreadable
+                ):
+                    self.unreadable.append(snapshot.time_ms)
+        catalog = replace(
+            snapshot.catalog, buckets=tuple(state.bucket for state in snapshot.buckets)
+        )
         return PermissionIndex(revocations.join_segments(catalog, contents))
 
     def name(self, time_ms: int) -> str:
@@ -87,14 +92,14 @@ class Snapshots:
         return name_time(time_ms, self._now)
 
     def _list_pages(
-        self, indexes: Indexes, first: str, last: str
+        self, indexes: Indexes, first_key: str, last_prefix: str
     ) -> Iterator[tuple[str, PageEntry]]:
-        """Yield the pages that overlap the range from the key `first` through the prefix `last`."""
-        intact = pages.split_indexes(self.folder, indexes)[0]
-        for after, page in pages.list_pages(self.folder, intact):
-            if after[: len(last)] > last:
+        """Yield the pages that overlap the range from `first_key` through `last_prefix`."""
+        intact_indexes = pages.split_indexes(self.folder, indexes)[0]
+        for after, page in pages.list_pages(self.folder, intact_indexes):
+            if after[: len(last_prefix)] > last_prefix:
                 return
-            if page.last >= first:
+            if page.last >= first_key:
                 yield after, page
 
     def list_records(self, indexes: Indexes, prefix: str) -> Iterator[SavedRecord]:
@@ -107,20 +112,20 @@ class Snapshots:
         self, bucket: SavedBucket, records: Sequence[SavedRecord]
     ) -> dict[str, list[SavedVersion]]:
         """For these sorted records, return the latest metadata of each ETag in later snapshots."""
-        found = {record.name: dict[str, SavedVersion]() for record in records}
+        versions_by_name = {record.name: dict[str, SavedVersion]() for record in records}
         for time_ms, (created_ms, indexes) in self._buckets[bucket.name].items():
             if time_ms < self.chosen.time_ms or created_ms != bucket.created_ms:
                 continue
             for after, page in self._list_pages(indexes, records[0].name, records[-1].name):
                 with suppress(BackupFileDamaged):
                     for record in self._read_page(page, after):
-                        if record.name in found:
-                            found[record.name] |= {each.etag: each for each in record.versions}
-        return {name: list(versions.values()) for name, versions in found.items()}
+                        if record.name in versions_by_name:
+                            versions_by_name[record.name] |= {v.etag: v for v in record.versions}
+        return {name: list(versions.values()) for name, versions in versions_by_name.items()}
 
     def _nearest_first(self, bucket: str) -> Iterable[tuple[int, Indexes]]:
-        found = ((time_ms, indexes) for time_ms, (_, indexes) in self._buckets[bucket].items())
-        return sorted(found, key=lambda each: abs(each[0] - self.chosen.time_ms))
+        candidates = ((time_ms, indexes) for time_ms, (_, indexes) in self._buckets[bucket].items())
+        return sorted(candidates, key=lambda candidate: abs(candidate[0] - self.chosen.time_ms))
 
     def advise_on(self, bucket: str, name: str) -> str:
         """Return a sentence that says which other snapshot has a record."""
@@ -132,13 +137,16 @@ class Snapshots:
                 return f"Another snapshot has a copy: use --as-of '{self.name(time_ms)}'."
         return "No other snapshot has a copy."
 
-    def advise_on_list(self, bucket: str, first: str = "", last: str = "") -> str:
+    def advise_on_list(self, bucket: str, first_key: str = "", last_prefix: str = "") -> str:
         """Return a sentence that says which other snapshot lists the files in a range."""
         for time_ms, indexes in self._nearest_first(bucket):
             if pages.split_indexes(self.folder, indexes)[1]:
                 continue
-            found = {self.folder.has(p.piece) for _, p in self._list_pages(indexes, first, last)}
-            if found == {True}:
+            page_presence = {
+                self.folder.has(page.piece)
+                for _, page in self._list_pages(indexes, first_key, last_prefix)
+            }
+            if page_presence == {True}:
                 return f"Another snapshot lists these files: use --as-of '{self.name(time_ms)}'."
         return "No other snapshot lists them."
 
@@ -152,36 +160,46 @@ class Snapshots:
 
     def find_files(self, bucket: str, prefix: str) -> int | None:
         """Return the time of the nearest other snapshot with current files under this prefix."""
-        others = self._nearest_first(bucket)
-        return next((at for at, indexes in others if self.has_files(indexes, prefix)), None)
+        candidates = self._nearest_first(bucket)
+        return next(
+            (time_ms for time_ms, indexes in candidates if self.has_files(indexes, prefix)), None
+        )
 
-    def find_lost(self, saved: BucketState, prefix: str, share: float) -> tuple[int, int] | None:
+    def find_lost(
+        self, state: BucketState, prefix: str, min_share: float
+    ) -> tuple[int, int] | None:
         """Find the latest earlier snapshot with files that the selected snapshot lacks.
 
-        Their fraction must exceed `share`. Return the snapshot's time and the number of such files.
-        The search stops after `_COMPARED_MAX` files.
+        Their fraction must exceed `min_share`. Return the snapshot's time and the number of such
+        files. The search stops after `_COMPARED_MAX` files.
         """
-        compared = 0
-        seen = {saved.indexes}
-        for time_ms, (_, indexes) in reversed(self._buckets[saved.bucket.name].items()):
-            if time_ms > self.chosen.time_ms or indexes in seen or compared > _COMPARED_MAX:
+        key_count = 0
+        seen_indexes = {state.indexes}
+        for time_ms, (_, indexes) in reversed(self._buckets[state.bucket.name].items()):
+            if (
+                time_ms > self.chosen.time_ms
+                or indexes in seen_indexes
+                or key_count > _COMPARED_MAX
+            ):
                 continue
-            seen.add(indexes)
-            present = self._list_files(saved.indexes, prefix)
-            total = 0
-            lost = 0
-            other = next(present, None)
+            seen_indexes.add(indexes)
+            current_keys = self._list_files(state.indexes, prefix)
+            file_count = 0
+            lost_count = 0
+            current_key = next(current_keys, None)
             for key in self._list_files(indexes, prefix):
-                while other is not None and other < key:
-                    other = next(present, None)
-                total = total + 1
-                lost = lost + (other != key)
-            if lost > share * total:
-                return time_ms, lost
-            compared += total
+                while current_key is not None and current_key < key:
+                    current_key = next(current_keys, None)
+                file_count = file_count + 1
+                lost_count = lost_count + (current_key != key)
+            if lost_count > min_share * file_count:
+                return time_ms, lost_count
+            key_count += file_count
         return None
 
     def list_earlier_buckets(self) -> list[str]:
         """Return the names of the buckets in earlier snapshots."""
-        now_ms = self.chosen.time_ms
-        return [name for name, times in self._buckets.items() if any(t < now_ms for t in times)]
+        selected_ms = self.chosen.time_ms
+        return [
+            name for name, times in self._buckets.items() if any(t < selected_ms for t in times)
+        ]

@@ -19,12 +19,12 @@ from dynamo.features.backup.rules.manifest import SavedVersion
 
 def make_private(bucket: str, settings: Settings) -> Settings:
     """Return the settings without access for anonymous clients. Raises `PolicyError`."""
-    found = {**settings, PUBLIC: "", ACL: _make_acl_private(settings.get(ACL, ""))}
-    effective = effective_statements(bucket, settings)
-    private = [_without_anonymous(each, bucket) for each in effective]
-    if private != effective:
-        found[POLICY] = write_policy(bucket, filter(None, private))
-    return without_empty(found)
+    private_settings = {**settings, PUBLIC: "", ACL: _make_acl_private(settings.get(ACL, ""))}
+    statements = effective_statements(bucket, settings)
+    private_statements = [_without_anonymous(statement, bucket) for statement in statements]
+    if private_statements != statements:
+        private_settings[POLICY] = write_policy(bucket, filter(None, private_statements))
+    return without_empty(private_settings)
 
 
 def make_version_private(version: SavedVersion) -> SavedVersion:
@@ -37,9 +37,9 @@ def make_version_private(version: SavedVersion) -> SavedVersion:
 
 
 def _make_acl_private(text: str) -> str:
-    saved = acl.decode_acl(text)
-    grants = tuple(grant for grant in saved.grants if grant.grantee != acl.EVERYBODY)
-    return text if grants == saved.grants else acl.encode_acl(acl.Acl(saved.owner, grants))
+    saved_acl = acl.decode_acl(text)
+    grants = tuple(grant for grant in saved_acl.grants if grant.grantee != acl.EVERYBODY)
+    return text if grants == saved_acl.grants else acl.encode_acl(acl.Acl(saved_acl.owner, grants))
 
 
 def _without_anonymous(statement: Statement, bucket: str) -> Statement | None:
@@ -63,11 +63,11 @@ def _without_anonymous(statement: Statement, bucket: str) -> Statement | None:
         and "${aws:" not in text.lower()
     ):
         return None
-    unequal = conditions.get("StringNotEquals", {})
-    excluded = unequal.get("aws:PrincipalType", [])
-    if not isinstance(excluded, list):
-        excluded = [excluded]
-    if "Anonymous" in excluded:
+    not_equals = conditions.get("StringNotEquals", {})
+    excluded_types = not_equals.get("aws:PrincipalType", [])
+    if not isinstance(excluded_types, list):
+        excluded_types = [excluded_types]
+    if "Anonymous" in excluded_types:
         return statement
-    unequal = {**unequal, "aws:PrincipalType": [*excluded, "Anonymous"]}
-    return {**statement, "Condition": {**conditions, "StringNotEquals": unequal}}
+    not_equals = {**not_equals, "aws:PrincipalType": [*excluded_types, "Anonymous"]}
+    return {**statement, "Condition": {**conditions, "StringNotEquals": not_equals}}

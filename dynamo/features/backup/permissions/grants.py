@@ -46,41 +46,45 @@ class GrantPlanner:
 
     def plan(self, source: GrantScope, target: GrantScope) -> Iterator[GrantPlan]:
         """Yield the decisions for a saved bucket that is restored into `target`."""
-        revoked = self.history.revoked[source.name] | self.history.revoked[target.name]
-        revoked |= self.cluster.revoked[source.name] | self.cluster.revoked[target.name]
+        revocations = self.history.revoked[source.name] | self.history.revoked[target.name]
+        revocations |= self.cluster.revoked[source.name] | self.cluster.revoked[target.name]
         entries = self.history.chosen.entries[source.id]
-        saved = {name: entry for name, entry in entries.items() if not entry.is_deleted}
-        for name in sorted({*saved, *revoked}):
+        saved_grants = {name: entry for name, entry in entries.items() if not entry.is_deleted}
+        for name in sorted({*saved_grants, *revocations}):
             right = right_of(name)
             if right is not None and right.key_id in self.keys:
-                yield from self._plan_grant(right, saved.get(name), revoked[name], target)
+                yield from self._plan_grant(
+                    right, saved_grants.get(name), revocations[name], target
+                )
 
     def _plan_grant(
-        self, right: Right, saved: EntryState | None, revoked: int, target: GrantScope
+        self, right: Right, saved: EntryState | None, revoked_at: int, target: GrantScope
     ) -> Iterator[GrantPlan]:
         name = right.entry_name
         key = self.keys[right.key_id]
-        held = self.cluster.entries[target.id].get(name)
-        seen = held.stamp if held else 0
-        is_held = held is not None and not held.is_deleted
-        is_withdrawn = held is not None and held.is_deleted and held.is_local
-        is_valid = saved is not None and saved.made > revoked and not is_withdrawn
+        existing = self.cluster.entries[target.id].get(name)
+        read_stamp = existing.stamp if existing else 0
+        is_present = existing is not None and not existing.is_deleted
+        is_withdrawn = existing is not None and existing.is_deleted and existing.is_local
+        is_valid = saved is not None and saved.made > revoked_at and not is_withdrawn
         # The bootstrap grant is created automatically, so it does not override a revocation.
         is_configured = key.is_adopted and (target.name, right.right) == ("", "owner")
-        is_outdated = held is not None and (held.made <= revoked or is_configured)
-        is_newly_revoked = revoked > self.cluster.revoked[target.name][name]
+        is_outdated = existing is not None and (existing.made <= revoked_at or is_configured)
+        is_newly_revoked = revoked_at > self.cluster.revoked[target.name][name]
         if saved is not None and is_valid and key.status == "present":
-            if not is_held or is_configured or (is_outdated and is_newly_revoked):
-                change = EntryChange(replace(saved, bucket_id=target.id, revoked=revoked), seen)
-                yield GrantPlan(right, "recorded" if is_held else "added", change)
+            if not is_present or is_configured or (is_outdated and is_newly_revoked):
+                change = EntryChange(
+                    replace(saved, bucket_id=target.id, revoked=revoked_at), read_stamp
+                )
+                yield GrantPlan(right, "recorded" if is_present else "added", change)
             return
-        if is_newly_revoked and not is_withdrawn and (not is_held or is_outdated):
-            change = EntryChange(tombstone(EntryState(name, *target), revoked), seen)
-            if not is_held:
+        if is_newly_revoked and not is_withdrawn and (not is_present or is_outdated):
+            change = EntryChange(tombstone(EntryState(name, *target), revoked_at), read_stamp)
+            if not is_present:
                 yield GrantPlan(right, "recorded", change)
             elif self._is_saved_key(right.key_id):
                 yield GrantPlan(right, "removed", change)
-        if saved is not None and not is_held:
+        if saved is not None and not is_present:
             yield GrantPlan(
                 right, key.status if is_valid and key.status != "present" else "revoked"
             )

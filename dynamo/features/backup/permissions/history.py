@@ -58,7 +58,7 @@ class PermissionIndex:
     def live_entries(self) -> Iterator[EntryState]:
         """Yield the entries that are in effect."""
         for bucket_id in (b"", *(bucket.id for bucket in self.catalog.buckets)):
-            yield from (each for each in self.entries[bucket_id].values() if not each.is_deleted)
+            yield from (entry for entry in self.entries[bucket_id].values() if not entry.is_deleted)
 
 
 def _infer_permissions(catalog: Catalog) -> Permissions:
@@ -80,8 +80,8 @@ def _infer_permissions(catalog: Catalog) -> Permissions:
         if (bucket_id := bucket_id_of_permission(entry.name) or b"") in names
     )
     buckets = tuple(
-        BucketAccess(each.name, each.id, each.created_ms, settings_of(each), stamp)
-        for each in catalog.buckets
+        BucketAccess(bucket.name, bucket.id, bucket.created_ms, settings_of(bucket), stamp)
+        for bucket in catalog.buckets
     )
     return Permissions(entries, buckets, requires_keys=any(key_id_of(e.name) for e in entries))
 
@@ -142,10 +142,10 @@ class PermissionHistory:
                 self.keys[key_id].add(entry, secret_of(entry, catalog.sealing_keys), catalog.births)
             elif not name.startswith(PERMISSION_PREFIX) and not entry.is_deleted:
                 self.targets[name] = entry
-        for saved in catalog.entries:
-            if saved.name.startswith(BOOTSTRAP_PREFIX):
-                key_id = saved.name.removeprefix(BOOTSTRAP_PREFIX)
-                if secret := open_secret(key_id, saved.content, catalog.sealing_keys):
+        for saved_entry in catalog.entries:
+            if saved_entry.name.startswith(BOOTSTRAP_PREFIX):
+                key_id = saved_entry.name.removeprefix(BOOTSTRAP_PREFIX)
+                if secret := open_secret(key_id, saved_entry.content, catalog.sealing_keys):
                     self.keys[key_id].secrets.add(secret)
 
     def _choose(self) -> None:
@@ -160,10 +160,14 @@ class PermissionHistory:
 
     def _infer_revocations(self, snapshot: PermissionIndex) -> None:
         """Treat entries that disappear in a release 0.4 snapshot as revoked."""
-        last = self._last
-        if last is None or snapshot.catalog.permissions or not last.is_of(snapshot.catalog.births):
+        previous = self._last
+        if (
+            previous is None
+            or snapshot.catalog.permissions
+            or not previous.is_of(snapshot.catalog.births)
+        ):
             return
-        for entry in last.live_entries():
+        for entry in previous.live_entries():
             if entry.name in snapshot.entries[entry.bucket_id]:
                 continue
             if key_id := key_id_of(entry.name):

@@ -19,9 +19,9 @@ KeyStatus = Literal["present", "absent", "revoked", "conflict"]
 that is unrelated, or that has changed independently of the saved one."""
 
 
-def open_secret(key_id: str, sealed: bytes, sealing_keys: Iterable[bytes]) -> str:
+def open_secret(key_id: str, ciphertext: bytes, sealing_keys: Iterable[bytes]) -> str:
     """Decrypt a secret with any of the cluster encryption keys, or return ""."""
-    return next(filter(None, (unseal(key, key_id, sealed) for key in sealing_keys)), "")
+    return next(filter(None, (unseal(key, key_id, ciphertext) for key in sealing_keys)), "")
 
 
 def secret_of(entry: EntryState, sealing_keys: Iterable[bytes]) -> str:
@@ -106,74 +106,88 @@ class KeyPlan:
         return self.wanted.is_deleted or self.held.made <= self.wanted.revoked
 
 
-def plan_key(history: KeyHistory, held: EntryState | None, secret: str, *, adds: bool) -> KeyPlan:
-    """Plan the restore of an access key, given the cluster's entry `held` and its `secret`.
+def plan_key(
+    history: KeyHistory, existing: EntryState | None, secret: str, *, adds: bool
+) -> KeyPlan:
+    """Plan the restore of an access key, given the cluster's entry `existing` and its `secret`.
 
     A missing key is created only if `adds` is set.
     """
     saved = history.saved
     latest = history.latest
-    if latest is None or (held is not None and held.is_deleted and held.is_local):
-        return KeyPlan("revoked", held)
-    revoked = max(history.revoked, held.revoked if held else 0)
-    valid = saved if saved is not None and saved.made > revoked else None
-    if held is not None and not held.is_deleted:
-        if history.is_related(held):
-            if held.made > revoked:
-                return _plan_update(history, valid, held, secret, revoked)
-        elif held.revoked or secret not in history.secrets:
-            return KeyPlan("conflict" if valid else "revoked", held)
-        elif not latest.is_deleted and latest.made > revoked:
-            key = decode_key(held.content)
-            limits = [held] if key.policy or key.expires_ms or key.is_disabled else []
-            wanted = _combine(valid or held, latest, [*history.later.values(), *limits], revoked)
-            return KeyPlan("present" if valid else "revoked", held, wanted, is_adopted=True)
-    if valid is not None and adds:
-        return KeyPlan("present", held, _combine(valid, latest, history.later.values(), revoked))
-    is_known = revoked <= (held.revoked if held else 0)
-    tombstone = replace(latest, is_deleted=True, stamp=revoked, revoked=revoked)
-    return KeyPlan("absent" if valid else "revoked", held, None if is_known else tombstone)
+    if latest is None or (existing is not None and existing.is_deleted and existing.is_local):
+        return KeyPlan("revoked", existing)
+    revoked_at = max(history.revoked, existing.revoked if existing else 0)
+    valid_entry = saved if saved is not None and saved.made > revoked_at else None
+    if existing is not None and not existing.is_deleted:
+        if history.is_related(existing):
+            if existing.made > revoked_at:
+                return _plan_update(history, valid_entry, existing, secret, revoked_at)
+        elif existing.revoked or secret not in history.secrets:
+            return KeyPlan("conflict" if valid_entry else "revoked", existing)
+        elif not latest.is_deleted and latest.made > revoked_at:
+            key = decode_key(existing.content)
+            limits = [existing] if key.policy or key.expires_ms or key.is_disabled else []
+            desired = _combine(
+                valid_entry or existing, latest, [*history.later.values(), *limits], revoked_at
+            )
+            return KeyPlan(
+                "present" if valid_entry else "revoked", existing, desired, is_adopted=True
+            )
+    if valid_entry is not None and adds:
+        return KeyPlan(
+            "present", existing, _combine(valid_entry, latest, history.later.values(), revoked_at)
+        )
+    is_known = revoked_at <= (existing.revoked if existing else 0)
+    tombstone = replace(latest, is_deleted=True, stamp=revoked_at, revoked=revoked_at)
+    return KeyPlan(
+        "absent" if valid_entry else "revoked", existing, None if is_known else tombstone
+    )
 
 
 def _plan_update(
-    history: KeyHistory, valid: EntryState | None, held: EntryState, secret: str, revoked: int
+    history: KeyHistory,
+    valid_entry: EntryState | None,
+    existing: EntryState,
+    secret: str,
+    revoked_at: int,
 ) -> KeyPlan:
     """Plan the update of an access key that exists in the cluster and is not revoked."""
-    status: KeyStatus = "present" if valid else "revoked"
-    latest = history.latest or held
-    if latest.is_deleted or latest.made <= revoked or latest.content == held.content:
-        return KeyPlan(status, held)
-    if held.is_local and held.content not in history.contents:
+    status: KeyStatus = "present" if valid_entry else "revoked"
+    latest = history.latest or existing
+    if latest.is_deleted or latest.made <= revoked_at or latest.content == existing.content:
+        return KeyPlan(status, existing)
+    if existing.is_local and existing.content not in history.contents:
         # The cluster has a change that no snapshot knows, and may itself have missed a restriction.
-        has_forked = held.restored and held.restored != latest.restored
-        has_missed = latest.stamp > (held.restored + 1 if has_forked else held.stamp)
-        key = decode_key(held.content)
+        has_forked = existing.restored and existing.restored != latest.restored
+        has_missed = latest.stamp > (existing.restored + 1 if has_forked else existing.stamp)
+        key = decode_key(existing.content)
         is_replaced = secret in history.secrets and secret != history.latest_secret
         is_wider = is_replaced or _restrict(key, decode_key(latest.content)) != key
-        return KeyPlan("conflict" if has_missed and is_wider else status, held)
-    wanted = _combine(valid or held, latest, history.later.values(), revoked)
-    return KeyPlan(status, held, wanted if wanted.stamp > held.stamp else None)
+        return KeyPlan("conflict" if has_missed and is_wider else status, existing)
+    desired = _combine(valid_entry or existing, latest, history.later.values(), revoked_at)
+    return KeyPlan(status, existing, desired if desired.stamp > existing.stamp else None)
 
 
 def _combine(
-    base: EntryState, latest: EntryState, others: Iterable[EntryState], revoked: int
+    base: EntryState, latest: EntryState, revisions: Iterable[EntryState], revoked_at: int
 ) -> EntryState:
     """Return an access key with its latest secret and the restrictions of all given revisions."""
-    newest = decode_key(latest.content)
-    limits = (decode_key(each.content) for each in (base, *others) if each.made > revoked)
-    key = reduce(_restrict, limits, newest)
-    if key == newest:
-        return replace(latest, revoked=revoked)
+    latest_key = decode_key(latest.content)
+    limits = (decode_key(entry.content) for entry in (base, *revisions) if entry.made > revoked_at)
+    key = reduce(_restrict, limits, latest_key)
+    if key == latest_key:
+        return replace(latest, revoked=revoked_at)
     # The lower timestamp lets a later restore of the newest snapshot take effect.
-    return replace(latest, content=encode_key(key), stamp=latest.stamp - 1, revoked=revoked)
+    return replace(latest, content=encode_key(key), stamp=latest.stamp - 1, revoked=revoked_at)
 
 
-def _restrict(key: StoredKey, other: StoredKey) -> StoredKey:
-    ends = [each.expires_ms for each in (key, other) if each.expires_ms is not None]
+def _restrict(key: StoredKey, limit: StoredKey) -> StoredKey:
+    expiries = [revision.expires_ms for revision in (key, limit) if revision.expires_ms is not None]
     return replace(
         key,
-        expires_ms=min(ends, default=None),
-        create_buckets=key.create_buckets and other.create_buckets,
-        is_disabled=key.is_disabled or other.is_disabled,
-        policy=intersect_key_policies(key.policy, other.policy),
+        expires_ms=min(expiries, default=None),
+        create_buckets=key.create_buckets and limit.create_buckets,
+        is_disabled=key.is_disabled or limit.is_disabled,
+        policy=intersect_key_policies(key.policy, limit.policy),
     )

@@ -50,29 +50,31 @@ def with_settings(bucket: SavedBucket, settings: Settings) -> SavedBucket:
     properties = {name: value for name, value in bucket.properties.items() if name != PUBLIC}
     if PUBLIC in settings:
         properties[PUBLIC] = settings[PUBLIC]
-    documents = [each for each in bucket.documents if each[0] not in DOCUMENTS]
+    documents = [document for document in bucket.documents if document[0] not in DOCUMENTS]
     documents += [(name, 0, text) for name, text in settings.items() if name != PUBLIC]
     return replace(bucket, properties=properties, documents=tuple(documents))
 
 
 def intersect_settings(bucket: str, first: Settings, second: Settings) -> Settings:
     """Return settings that allow only what both allow. Raises `PolicyError`."""
-    found = dict(first)
-    found[PUBLIC] = min(first.get(PUBLIC, ""), second.get(PUBLIC, ""), key=_PUBLIC_LEVELS.index)
-    found[ACL] = _intersect_acls(first.get(ACL, ""), second.get(ACL, ""))
+    settings = dict(first)
+    settings[PUBLIC] = min(first.get(PUBLIC, ""), second.get(PUBLIC, ""), key=_PUBLIC_LEVELS.index)
+    settings[ACL] = _intersect_acls(first.get(ACL, ""), second.get(ACL, ""))
     if second.get(OWNERSHIP) == _WITHOUT_ACLS:
-        found[OWNERSHIP] = _WITHOUT_ACLS
+        settings[OWNERSHIP] = _WITHOUT_ACLS
     flags = zip(astuple(_block_of(first)), astuple(_block_of(second)), strict=True)
     if (block := PublicAccessBlock(*map(any, flags))) != _block_of(first):
-        found[BLOCK] = msgspec.json.encode(block).decode()
+        settings[BLOCK] = msgspec.json.encode(block).decode()
     if first.get(POLICY) != second.get(POLICY):
-        common = statements.intersect(
+        overlap = statements.intersect(
             effective_statements(bucket, first), effective_statements(bucket, second)
         )
-        if common != statements.read_statements(first.get(POLICY, "")):
-            kept = (s for s in common if statements.is_deny(s) or statements.is_valid(s, bucket))
-            found[POLICY] = write_policy(bucket, kept)
-    return without_empty(found)
+        if overlap != statements.read_statements(first.get(POLICY, "")):
+            valid_statements = (
+                s for s in overlap if statements.is_deny(s) or statements.is_valid(s, bucket)
+            )
+            settings[POLICY] = write_policy(bucket, valid_statements)
+    return without_empty(settings)
 
 
 def _block_of(settings: Settings) -> PublicAccessBlock:
@@ -81,60 +83,66 @@ def _block_of(settings: Settings) -> PublicAccessBlock:
 
 def effective_statements(bucket: str, settings: Settings) -> list[Statement]:
     """Return the statements of the bucket policy that the public access block does not disable."""
-    found = statements.read_statements(text := settings.get(POLICY, ""))
+    policy_statements = statements.read_statements(text := settings.get(POLICY, ""))
     if (
         text
         and _block_of(settings).restrict_public_buckets
         and parse_policy(text, bucket).is_public
     ):
-        return list(filter(statements.is_deny, found))
-    return found
+        return list(filter(statements.is_deny, policy_statements))
+    return policy_statements
 
 
-def write_policy(bucket: str, found: Iterable[Statement]) -> str:
-    if text := statements.write_statements(found):
+def write_policy(bucket: str, policy_statements: Iterable[Statement]) -> str:
+    if text := statements.write_statements(policy_statements):
         parse_policy(text, bucket)
     return text
 
 
-def rename_settings(settings: Settings, old: str, new: str, added: list[Statement]) -> Settings:
+def rename_settings(
+    settings: Settings, old_name: str, new_name: str, extra_statements: list[Statement]
+) -> Settings:
     """Rewrite settings for a new bucket name, adding policy statements. Raises `PolicyError`."""
-    saved = statements.read_statements(settings.get(POLICY, ""))
-    moved = [statements.rename(statement, old, new) for statement in saved]
-    return without_empty({**settings, POLICY: write_policy(new, moved + added)})
+    saved_statements = statements.read_statements(settings.get(POLICY, ""))
+    renamed_statements = [
+        statements.rename(statement, old_name, new_name) for statement in saved_statements
+    ]
+    return without_empty(
+        {**settings, POLICY: write_policy(new_name, renamed_statements + extra_statements)}
+    )
 
 
 def plan_access(
-    held: BucketAccess, wanted: Settings, origin: AccessOrigin, *, is_copy: bool
+    existing: BucketAccess, desired: Settings, origin: AccessOrigin, *, is_copy: bool
 ) -> AccessChange | None:
     """Return the change for a bucket that exists, or None if it keeps its settings.
 
     Only a bucket that an earlier restore created is changed. Raises `PolicyError`.
     """
-    if held.origin is None:
+    if existing.origin is None:
         return None
-    is_newer = origin.revision > held.origin.revision
-    if is_newer and held.origin.is_exact and not held.is_local:
-        return AccessChange(wanted, held.settings, origin)
+    is_newer = origin.revision > existing.origin.revision
+    if is_newer and existing.origin.is_exact and not existing.is_local:
+        return AccessChange(desired, existing.settings, origin)
     # A copy under another name also follows what the cluster has revoked in the original.
-    if not is_newer and (held.is_local or not is_copy):
+    if not is_newer and (existing.is_local or not is_copy):
         return None
-    common = intersect_settings(held.name, held.settings, wanted)
-    revision = max(origin.revision, held.origin.revision)
-    is_needed = is_newer or common != held.settings
-    return AccessChange(common, held.settings, AccessOrigin(revision)) if is_needed else None
+    overlap = intersect_settings(existing.name, existing.settings, desired)
+    revision = max(origin.revision, existing.origin.revision)
+    is_needed = is_newer or overlap != existing.settings
+    return AccessChange(overlap, existing.settings, AccessOrigin(revision)) if is_needed else None
 
 
 def _intersect_acls(first: str, second: str) -> str:
     if not first or first == second:
         return first
     acl = decode_acl(first)
-    other = decode_acl(second)
+    other_acl = decode_acl(second)
     grants = [
         grant
-        for one, limit in ((acl, other), (other, acl))
-        for grant in one.grants
-        if (one is acl and grant.grantee == acl.owner)
+        for source, limit in ((acl, other_acl), (other_acl, acl))
+        for grant in source.grants
+        if (source is acl and grant.grantee == acl.owner)
         or not {grant, Grant(grant.grantee, "FULL_CONTROL")}.isdisjoint(limit.grants)
     ]
     return encode_acl(Acl(acl.owner, tuple(dict.fromkeys(grants))))
@@ -145,21 +153,23 @@ def acl_of(version: SavedVersion) -> str:
     return next((text for name, _, text in version.notes if name == ACL), "")
 
 
-def restrict_acl(version: SavedVersion, later: Iterable[SavedVersion], owner: str) -> SavedVersion:
+def restrict_acl(
+    version: SavedVersion, later_versions: Iterable[SavedVersion], owner: str
+) -> SavedVersion:
     """Remove the ACL grants that were later revoked on a version with the same content.
 
     An ACL without an explicit owner is assigned to the bucket's `owner`.
     """
-    saved = text = acl_of(version)
-    if not saved:
+    saved_text = text = acl_of(version)
+    if not saved_text:
         return version
-    for other in later:
-        if (other.etag, other.size) == (version.etag, version.size):
-            text = _intersect_acls(text, acl_of(other))
+    for later_version in later_versions:
+        if (later_version.etag, later_version.size) == (version.etag, version.size):
+            text = _intersect_acls(text, acl_of(later_version))
     acl = decode_acl(text)
     if not acl.owner:
         acl = Acl(owner, tuple(replace(g, grantee=g.grantee or owner) for g in acl.grants))
-    is_default = text != saved and acl.is_private and acl.owner == owner
+    is_default = text != saved_text and acl.is_private and acl.owner == owner
     notes = [
         (name, stamp, encode_acl(acl) if name == ACL else note)
         for name, stamp, note in version.notes

@@ -32,8 +32,12 @@ def read_statements(text: str, *, has_variables: bool = False) -> list[Statement
 
 def write_statements(statements: Iterable[Statement]) -> str:
     """Return a policy without repeated statements, or "" if there are none."""
-    unique = list({json.dumps(each, sort_keys=True): each for each in statements}.values())
-    return json.dumps({"Version": _VERSION, "Statement": unique}) if unique else ""
+    unique_statements = list({json.dumps(s, sort_keys=True): s for s in statements}.values())
+    return (
+        json.dumps({"Version": _VERSION, "Statement": unique_statements})
+        if unique_statements
+        else ""
+    )
 
 
 def is_valid(statement: Statement, bucket: str) -> bool:
@@ -55,35 +59,35 @@ def _as_list(value: Any) -> list[Any]:
 
 def intersect(first: list[Statement], second: list[Statement]) -> list[Statement]:
     """Return statements that allow only what both lists allow, and deny what either denies."""
-    found = []
+    statements = []
     for statement in first:
         if is_deny(statement) or statement in second:
-            found.append(statement)
+            statements.append(statement)
         else:
-            found += filter(None, (_overlap(statement, other) for other in second))
-    return found + [each for each in second if is_deny(each) and each not in first]
+            statements += filter(None, (_overlap(statement, candidate) for candidate in second))
+    return statements + [s for s in second if is_deny(s) and s not in first]
 
 
 def _overlap(first: Statement, second: Statement) -> Statement | None:
-    common = dict(first)
+    overlap = dict(first)
     for name in sorted({*first, *second} - {"Sid"}):
         if first.get(name) == second.get(name):
             continue
         if name == "Condition" and not (first.get(name) and second.get(name)):
-            common[name] = first.get(name) or second.get(name) or {}
+            overlap[name] = first.get(name) or second.get(name) or {}
         elif name == "Principal" and (keys := _common(_keys_of(first), _keys_of(second))):
-            common[name] = {"AWS": keys}
+            overlap[name] = {"AWS": keys}
         elif name in _LISTS and (items := _common(first.get(name, []), second.get(name, []))):
-            common[name] = items
+            overlap[name] = items
         else:
             return None
-    return common
+    return overlap
 
 
 def _keys_of(statement: Statement) -> list[str]:
     principal = statement.get("Principal", {})
-    named = _as_list(principal.get("AWS", []) if isinstance(principal, dict) else principal)
-    return [each for each in named if each == "*" or not each.endswith("*")]
+    principals = _as_list(principal.get("AWS", []) if isinstance(principal, dict) else principal)
+    return [key_id for key_id in principals if key_id == "*" or not key_id.endswith("*")]
 
 
 def _common(first: str | list[str], second: str | list[str]) -> list[str]:
@@ -103,16 +107,16 @@ def intersect_key_policies(first: KeyPolicy | None, second: KeyPolicy | None) ->
     """Return an identity policy that allows only what both allow."""
     if first == second:
         return first
-    both = [each for each in (first, second) if each is not None]
-    users = {each.minio_user for each in both}
+    policies = [policy for policy in (first, second) if policy is not None]
+    users = {policy.minio_user for policy in policies}
     statements = intersect(_read_documents(first), _read_documents(second))
     if len(users) > 1:
         statements = [_DENY_ALL]  # The same statement may mean something else in each policy.
-    sessions = [_read_session(each) for each in both if each.session]
+    sessions = [_read_session(policy) for policy in policies if policy.session]
     session = ""
     if sessions:
         session = write_statements(intersect(sessions[0], sessions[-1]) or [_DENY_ALL])
-    for policy in both:
+    for policy in policies:
         if _read_documents(policy) == statements and _read_session(policy) == read_statements(
             session
         ):
@@ -136,67 +140,75 @@ def _read_session(policy: KeyPolicy) -> list[Statement]:
     return read_statements(policy.session, has_variables=bool(policy.minio_user))
 
 
-def rename(statement: Statement, old: str, new: str) -> Statement:
-    """Rewrite a statement's resources from bucket `old` to `new`. Raises `PolicyError`."""
-    if not set(new).isdisjoint("*?$"):
+def rename(statement: Statement, old_name: str, new_name: str) -> Statement:
+    """Rewrite a statement's resources for a bucket's new name. Raises `PolicyError`."""
+    if not set(new_name).isdisjoint("*?$"):
         raise PolicyError("A policy cannot name a bucket with *, ? or $ in its name.")
     element = "NotResource" if "NotResource" in statement else "Resource"
-    return {**statement, element: [_ARN + new + path for path in sorted(_paths(statement, old))]}
+    return {
+        **statement,
+        element: [_ARN + new_name + path for path in sorted(_paths(statement, old_name))],
+    }
 
 
 def _paths(statement: Statement, bucket: str, user: str = "") -> set[str]:
     """Return a statement's resources relative to a bucket: "" (the bucket) or "/PATTERN"
     (files)."""
-    found = set()
+    paths = set()
     for resource in _as_list(statement.get("NotResource") or statement.get("Resource") or []):
         pattern = resource.removeprefix(_ARN)
         if user:
             pattern = pattern.replace("${aws:username}", user)
-        if any(not rest.strip("*") for rest in _consume(pattern, bucket)):
-            found.add("")
-        found |= {f"/{rest}" for rest in _consume(pattern, f"{bucket}/")}
-    return found
+        if any(not remainder.strip("*") for remainder in _consume(pattern, bucket)):
+            paths.add("")
+        paths |= {f"/{remainder}" for remainder in _consume(pattern, f"{bucket}/")}
+    return paths
 
 
-def _consume(pattern: str, text: str) -> set[str]:
-    """Match `text` against the start of a wildcard pattern, and return the possible remainders."""
+def _consume(pattern: str, prefix: str) -> set[str]:
+    """Match `prefix` against the start of a wildcard pattern. Return the possible remainders."""
 
-    def step(rest: str, character: str) -> Iterator[str]:
-        if rest.startswith("*"):
-            yield rest
-            rest = rest.lstrip("*")
-        if rest.startswith("${"):
+    def match_character(remainder: str, character: str) -> Iterator[str]:
+        if remainder.startswith("*"):
+            yield remainder
+            remainder = remainder.lstrip("*")
+        if remainder.startswith("${"):
             raise PolicyError(f"A variable in {pattern!r} may stand for the name of the bucket.")
-        if rest[:1] in ("?", character):
-            yield rest[1:]
+        if remainder[:1] in ("?", character):
+            yield remainder[1:]
 
-    rests = {pattern}
-    for character in text:
-        rests = {after for rest in rests for after in step(rest, character)}
-    return rests
+    remainders = {pattern}
+    for character in prefix:
+        remainders = {
+            suffix for remainder in remainders for suffix in match_character(remainder, character)
+        }
+    return remainders
 
 
-def confine_key(key_id: str, policy: KeyPolicy, old: str, new: str) -> list[Statement] | None:
+def confine_key(
+    key_id: str, policy: KeyPolicy, old_name: str, new_name: str
+) -> list[Statement] | None:
     """Return Deny statements that stop an access key from gaining access through a bucket rename.
 
     Return None if its identity policy treats the old and new bucket names alike.
     """
     principal = {"Principal": {"AWS": key_id}}
     user = policy.minio_user or key_id
-    locked_out: list[Statement] = [{**_DENY_ALL, **principal}]
-    added = []
+    lockout: list[Statement] = [{**_DENY_ALL, **principal}]
+    denials = []
     differs = False
     try:
         for statement in (*_read_documents(policy), *_read_session(policy)):
-            before, after = _paths(statement, old, user), _paths(statement, new, user)
-            differs |= before != after
+            old_paths = _paths(statement, old_name, user)
+            new_paths = _paths(statement, new_name, user)
+            differs |= old_paths != new_paths
             restricts = is_deny(statement) != bool(statement.get("NotResource"))
-            if before <= after if restricts else after <= before:
+            if old_paths <= new_paths if restricts else new_paths <= old_paths:
                 continue
-            moved = {**rename(statement, old, new), **principal}
-            if not is_deny(statement) or policy.minio_user or not is_valid(moved, new):
-                return locked_out
-            added.append(moved)
+            denial = {**rename(statement, old_name, new_name), **principal}
+            if not is_deny(statement) or policy.minio_user or not is_valid(denial, new_name):
+                return lockout
+            denials.append(denial)
     except PolicyError:
-        return locked_out
-    return added if differs else None
+        return lockout
+    return denials if differs else None

@@ -56,7 +56,7 @@ def read_permissions(
 ) -> Permissions:
     """Return the permissions in some states of `table`, with those of deleted buckets."""
     buckets = [state for state in states if state.generation and not state.is_entry]
-    names = {each: state.name for state in buckets for each in state.stored_buckets()}
+    names = {bucket_id: state.name for state in buckets for bucket_id in state.stored_buckets()}
     return Permissions(
         tuple(_describe_entries(states, {b"": "", **names}, table)),
         tuple(
@@ -109,7 +109,7 @@ def _origin_of(entry: Bucket) -> EntryOrigin:
 
 
 def _stamp_of(state: Bucket, *names: str) -> int:
-    return max((each.stamp for each in state.properties.documents if each.name in names), default=0)
+    return max((doc.stamp for doc in state.properties.documents if doc.name in names), default=0)
 
 
 def _describe_bucket(bucket: Bucket) -> BucketAccess:
@@ -135,8 +135,8 @@ class PermissionTable:
     async def change_entry(self, change: EntryChange) -> Literal["restored", "differs"]:
         """Store a key, grant, issuer, trust rule or tombstone with its original timestamps."""
         buckets = self.buckets
-        wanted = change.wanted
-        name = name_in(wanted.name, wanted.bucket_id)
+        desired = change.wanted
+        name = name_in(desired.name, desired.bucket_id)
         right = right_of(name)
         is_trust = name.startswith(IDENTITY_PREFIXES)
         if not (right or is_trust or key_id_of(name)) or len(name.encode()) > NAME_BYTES_MAX:
@@ -144,18 +144,18 @@ class PermissionTable:
                 "bad_body", f"{name[:60]!r} is not a key, grant, issuer or trust rule."
             )
         if is_trust:
-            self._check_trust(wanted)
+            self._check_trust(desired)
         elif right is None:
-            self._check_key(wanted)
+            self._check_key(desired)
         holder = right and await buckets.latest(key_entry_name(right.key_id))
-        if holder and holder.deleted and not wanted.is_deleted:
+        if holder and holder.deleted and not desired.is_deleted:
             return "differs"
-        known = await buckets.latest(name)
-        if known.stamp != change.seen:
-            is_repeated = (known.stamp, known.deleted) == (wanted.stamp, wanted.is_deleted)
+        existing = await buckets.latest(name)
+        if existing.stamp != change.seen:
+            is_repeated = (existing.stamp, existing.deleted) == (desired.stamp, desired.is_deleted)
             return "restored" if is_repeated else "differs"
-        state = _supersede(known, wanted)
-        buckets.limits.require_capacity(buckets.table.live, buckets.table.sizes, known, state)
+        state = _supersede(existing, desired)
+        buckets.limits.require_capacity(buckets.table.live, buckets.table.sizes, existing, state)
         await buckets.register.publish(state, self._deadline())
         return "restored"
 
@@ -179,15 +179,15 @@ class PermissionTable:
     async def change_access(self, bucket: Bucket, change: AccessChange) -> None:
         """Replace all access settings in one step, since a mix of old and new may allow more."""
         buckets = self.buckets
-        texts = {name: change.wanted.get(name, "") for name in DOCUMENTS}
-        texts[RESTORED] = msgspec.json.encode(change.origin).decode()
+        documents = {name: change.wanted.get(name, "") for name in DOCUMENTS}
+        documents[RESTORED] = msgspec.json.encode(change.origin).decode()
 
         async def derive(state: Bucket, stamp: int) -> Bucket:
             if _describe_bucket(state).settings not in (change.seen, change.wanted):
-                text = "Its access settings changed during the restore. Run the command again."
-                raise Refused("settings_changed", text)
+                message = "Its access settings changed during the restore. Run the command again."
+                raise Refused("settings_changed", message)
             properties = with_fields(state.properties, {PUBLIC: change.wanted.get(PUBLIC)})
-            properties = properties.with_documents(stamp, texts)
+            properties = properties.with_documents(stamp, documents)
             check_configuration_size(properties)
             return state.change(stamp, properties)
 
@@ -206,8 +206,8 @@ class PermissionTable:
         """Record a person's logout, unless the cluster knows of a later one."""
         content = BucketProperties(entry=b"%d" % time_ms)
 
-        def keep_later(present: BucketProperties) -> BucketProperties:
-            return content if time_ms > int(present.entry) else present
+        def keep_later(existing: BucketProperties) -> BucketProperties:
+            return content if time_ms > int(existing.entry) else existing
 
         await self.buckets.make(LOGOUT_PREFIX + digest, content, change=True, edit=keep_later)
         return "restored"
@@ -221,16 +221,16 @@ class PermissionTable:
         return self.buckets.clock.seconds() + self.buckets.defaults.timeout
 
 
-def _supersede(known: Bucket, wanted: EntryState) -> Bucket:
+def _supersede(existing: Bucket, desired: EntryState) -> Bucket:
     """Build a restored entry that supersedes the current one, even with a lower timestamp."""
-    origin = msgspec.json.encode(EntryOrigin(wanted.births, wanted.made)).decode()
-    content = BucketProperties(entry=wanted.content)
-    properties = content.with_documents(wanted.stamp, {RESTORED: origin})
-    if known.exists and wanted.is_deleted:
-        return replace(known.delete(wanted.stamp), properties=properties)
-    if known.exists and wanted.stamp > known.stamp and wanted.revoked == known.since:
+    origin = msgspec.json.encode(EntryOrigin(desired.births, desired.made)).decode()
+    content = BucketProperties(entry=desired.content)
+    properties = content.with_documents(desired.stamp, {RESTORED: origin})
+    if existing.exists and desired.is_deleted:
+        return replace(existing.delete(desired.stamp), properties=properties)
+    if existing.exists and desired.stamp > existing.stamp and desired.revoked == existing.since:
         # Within a generation, a concurrent revocation wins.
-        return known.change(wanted.stamp, properties)
-    require_generation(known)
-    created = known.create(wanted.stamp, wanted.created_ms, properties)
-    return replace(created, deleted=wanted.is_deleted, since=wanted.revoked)
+        return existing.change(desired.stamp, properties)
+    require_generation(existing)
+    new_state = existing.create(desired.stamp, desired.created_ms, properties)
+    return replace(new_state, deleted=desired.is_deleted, since=desired.revoked)

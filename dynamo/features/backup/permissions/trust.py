@@ -42,53 +42,59 @@ class TrustPlanner:
         for name in sorted({*entries, *self.history.revoked[""]}):
             if not name.startswith(IDENTITY_PREFIXES):
                 continue
-            held = entries.get(name)
-            revoked = self.history.revoked[""][name]
-            if held is None:
-                if revoked:
-                    change = EntryChange(tombstone(EntryState(name), revoked), 0)
+            existing = entries.get(name)
+            revoked_at = self.history.revoked[""][name]
+            if existing is None:
+                if revoked_at:
+                    change = EntryChange(tombstone(EntryState(name), revoked_at), 0)
                     yield TrustPlan(name, "recorded", change)
-            elif not held.is_deleted and self._is_ended(held, revoked):
-                change = EntryChange(tombstone(held, max(revoked, held.made)), held.stamp)
+            elif not existing.is_deleted and self._is_ended(existing, revoked_at):
+                change = EntryChange(
+                    tombstone(existing, max(revoked_at, existing.made)), existing.stamp
+                )
                 yield TrustPlan(name, "removed", change)
 
-    def _is_ended(self, held: EntryState, revoked: int) -> bool:
-        if held.made <= revoked and not self.history.births.isdisjoint(held.births):
+    def _is_ended(self, existing: EntryState, revoked_at: int) -> bool:
+        if existing.made <= revoked_at and not self.history.births.isdisjoint(existing.births):
             return True
-        key_id = decode_rule(held.content).key_id if held.name.startswith(TRUST_PREFIX) else None
+        key_id = (
+            decode_rule(existing.content).key_id if existing.name.startswith(TRUST_PREFIX) else None
+        )
         return key_id is not None and key_id in self.keys and self.keys[key_id].ends_held
 
     def plan_additions(self) -> Iterator[TrustPlan]:
         """Yield the decisions for the snapshot's issuers, and then for its trust rules."""
-        chosen = self.history.chosen
-        for name in sorted(each.name for each in chosen.catalog.entries):
+        snapshot = self.history.chosen
+        for name in sorted(entry.name for entry in snapshot.catalog.entries):
             if not name.startswith(IDENTITY_PREFIXES):
                 continue
-            saved = chosen.entries[b""].get(name)
+            saved = snapshot.entries[b""].get(name)
             if saved is None:
                 yield TrustPlan(name, "untracked")
-            elif name.startswith(ISSUER_PREFIX) or _is_in_effect(saved, chosen):
+            elif name.startswith(ISSUER_PREFIX) or _is_in_effect(saved, snapshot):
                 yield from self._plan_entry(saved)
 
     def _plan_entry(self, saved: EntryState) -> Iterator[TrustPlan]:
         name = saved.name
-        held = self.cluster.entries[b""].get(name)
-        revoked = max(self.history.revoked[""][name], held.revoked if held else 0)
+        existing = self.cluster.entries[b""].get(name)
+        revoked_at = max(self.history.revoked[""][name], existing.revoked if existing else 0)
         # A later snapshot may have withdrawn an audience or a signing key.
         latest = self.history.targets[name]
         is_replaced = not _is_same_entry(saved, latest)
-        if held is not None and not held.is_deleted:
-            if held.content == latest.content:
+        if existing is not None and not existing.is_deleted:
+            if existing.content == latest.content:
                 return
-            if held.is_local or held.stamp >= latest.stamp:
+            if existing.is_local or existing.stamp >= latest.stamp:
                 yield TrustPlan(name, "kept")
                 return
-        if saved.made <= revoked or is_replaced or (held is not None and held.is_local):
+        if saved.made <= revoked_at or is_replaced or (existing is not None and existing.is_local):
             yield TrustPlan(name, "revoked")
         elif name.startswith(TRUST_PREFIX) and not self._can_take_effect(saved):
             yield TrustPlan(name, "orphaned")
         else:
-            change = EntryChange(replace(latest, revoked=revoked), held.stamp if held else 0)
+            change = EntryChange(
+                replace(latest, revoked=revoked_at), existing.stamp if existing else 0
+            )
             yield TrustPlan(name, "added", change)
 
     def _can_take_effect(self, saved: EntryState) -> bool:

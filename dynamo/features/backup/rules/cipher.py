@@ -73,9 +73,9 @@ class BackupCipher:
         """Encrypt data, authenticating `label` as associated data."""
         return _seal(self._aes, data, label, self._random_bytes)
 
-    def open(self, sealed: bytes, label: str) -> bytes | None:
+    def open(self, ciphertext: bytes, label: str) -> bytes | None:
         """Decrypt data, or return None if authentication fails."""
-        return _open(self._aes, sealed, label)
+        return _open(self._aes, ciphertext, label)
 
 
 def make_header(passphrase: str, random_bytes: RandomBytes) -> tuple[bytes, BackupCipher]:
@@ -95,8 +95,8 @@ def encode_header(header: BackupHeader) -> bytes:
 def read_header(data: bytes) -> BackupHeader | None:
     """Return the header in a file, or None if it is damaged. Raises `NewerFormat`."""
     try:
-        if (number := msgspec.json.decode(data, type=_Numbered).format) > FORMAT:
-            raise NewerFormat(number)
+        if (version := msgspec.json.decode(data, type=_Numbered).format) > FORMAT:
+            raise NewerFormat(version)
         header = msgspec.json.decode(data, type=BackupHeader)
     except (msgspec.MsgspecError, UnicodeDecodeError):
         return None
@@ -125,8 +125,8 @@ def _seal(aes: AESGCM, data: bytes, label: str, random_bytes: RandomBytes) -> by
     return nonce + aes.encrypt(nonce, data, label.encode())
 
 
-def _open(aes: AESGCM, sealed: bytes, label: str) -> bytes | None:
+def _open(aes: AESGCM, ciphertext: bytes, label: str) -> bytes | None:
     try:
-        return aes.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], label.encode())
+        return aes.decrypt(ciphertext[:NONCE_BYTES], ciphertext[NONCE_BYTES:], label.encode())
     except (InvalidTag, ValueError):
         return None

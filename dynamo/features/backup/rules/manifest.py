@@ -137,7 +137,7 @@ class SavedBucket(msgspec.Struct, frozen=True):
 
     def document(self, name: str) -> str:
         """Return the value of a bucket configuration entry, or ""."""
-        return next((text for each, _, text in self.documents if each == name), "")
+        return next((text for entry_name, _, text in self.documents if entry_name == name), "")
 
 
 class RevocationSegment(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -215,20 +215,22 @@ def finish_draft(draft: Version, saved: SavedVersion, stamp: int) -> Version:
     )
 
 
-def save_documents(documents: Documents, without: tuple[str, ...]) -> tuple[SavedDocument, ...]:
-    """Convert non-empty configuration entries or attributes, except those named in `without`."""
-    return tuple((d.name, d.stamp, d.text) for d in documents if d.text and d.name not in without)
+def save_documents(documents: Documents, exclude: tuple[str, ...]) -> tuple[SavedDocument, ...]:
+    """Convert non-empty configuration entries or attributes, except those named in `exclude`."""
+    return tuple((d.name, d.stamp, d.text) for d in documents if d.text and d.name not in exclude)
 
 
 def load_documents(saved: tuple[SavedDocument, ...]) -> Documents:
-    return join_documents(Document(*each) for each in saved)
+    return join_documents(Document(*document) for document in saved)
 
 
-def save_fields(struct: msgspec.Struct, wanted: list[msgspec.structs.FieldInfo]) -> dict[str, Any]:
-    """Return the `wanted` fields of a struct that do not have their default, by name."""
+def save_fields(
+    struct: msgspec.Struct, field_infos: list[msgspec.structs.FieldInfo]
+) -> dict[str, Any]:
+    """Return the `field_infos` fields of a struct that do not have their default, by name."""
     return {
         field.name: value
-        for field in wanted
+        for field in field_infos
         if (value := getattr(struct, field.name)) != field.default
     }
 
@@ -237,9 +239,9 @@ def with_fields(struct: S, saved: Mapping[str, Any]) -> S:
     """Apply saved fields to a struct. Raise `BadRequest` for a field unknown to this release."""
     if not saved:
         return struct
-    kinds = _kinds_of(type(struct))
+    field_types = _kinds_of(type(struct))
     try:
-        return replace(struct, **{n: msgspec.convert(v, kinds[n]) for n, v in saved.items()})
+        return replace(struct, **{n: msgspec.convert(v, field_types[n]) for n, v in saved.items()})
     except (KeyError, msgspec.ValidationError) as error:
         raise BadRequest(
             "backup_too_new",
@@ -249,5 +251,5 @@ def with_fields(struct: S, saved: Mapping[str, Any]) -> S:
 
 
 @cache
-def _kinds_of(kind: type[msgspec.Struct]) -> dict[str, Any]:
-    return {field.name: field.type for field in fields(kind)}
+def _kinds_of(struct_type: type[msgspec.Struct]) -> dict[str, Any]:
+    return {field.name: field.type for field in fields(struct_type)}

@@ -67,31 +67,31 @@ class CurrentFile(NamedTuple):
 
 def current_versions(records: Iterable[SavedRecord]) -> Iterator[CurrentFile]:
     """Yield the current version of each file in a sorted listing."""
-    found = (CurrentFile(r.key, r.version_id, r.versions[0]) for r in records if r.versions)
-    for _, versions in groupby(found, lambda each: each.key):
-        yield max(versions, key=lambda each: each.rank)
+    files = (CurrentFile(r.key, r.version_id, r.versions[0]) for r in records if r.versions)
+    for _, versions in groupby(files, lambda file: file.key):
+        yield max(versions, key=lambda file: file.rank)
 
 
 def missing_versions(
-    saved: Sequence[SavedVersion], held: Sequence[SavedVersion]
+    saved: Sequence[SavedVersion], existing: Sequence[SavedVersion]
 ) -> list[int] | None:
     """Return the indexes of the saved siblings that the cluster's record lacks.
 
     Return None if restoring them would replace different siblings.
     """
-    left = [_visible_fields(version) for version in held]
-    missing = []
-    for number, version in enumerate(saved):
-        if left and (seen := _visible_fields(version)) in left:
-            left.remove(seen)
+    unmatched_fields = [_visible_fields(version) for version in existing]
+    missing_indexes = []
+    for index, version in enumerate(saved):
+        if unmatched_fields and (fields := _visible_fields(version)) in unmatched_fields:
+            unmatched_fields.remove(fields)
         else:
-            missing.append(number)
-    return None if missing and left else missing
+            missing_indexes.append(index)
+    return None if missing_indexes and unmatched_fields else missing_indexes
 
 
-def is_same_version(saved: SavedVersion, held: SavedVersion) -> bool:
+def is_same_version(saved: SavedVersion, existing: SavedVersion) -> bool:
     """Return True if a client cannot tell two versions apart, except by their time."""
-    return _visible_fields(saved) == _visible_fields(held)
+    return _visible_fields(saved) == _visible_fields(existing)
 
 
 def _visible_fields(version: SavedVersion) -> tuple[object, ...]:
@@ -115,28 +115,32 @@ def renamed(bucket: SavedBucket, name: str) -> SavedBucket:
     return replace(
         with_settings(bucket, {}),
         name=name,
-        documents=tuple(each for each in bucket.documents if each[0] in _STORAGE_SETTINGS),
+        documents=tuple(doc for doc in bucket.documents if doc[0] in _STORAGE_SETTINGS),
         entries=(),
     )
 
 
 def lacking_settings(saved: SavedBucket, existing: SavedBucket) -> list[str]:
     """Return the settings that the saved files require but the destination bucket lacks."""
-    lacking = [n for n in (VERSIONING, LOCK) if saved.document(n) and not existing.document(n)]
+    missing_names = [
+        n for n in (VERSIONING, LOCK) if saved.document(n) and not existing.document(n)
+    ]
     if "conflicts" in existing.properties and "conflicts" not in saved.properties:
-        lacking.append("siblings")
-    return lacking
+        missing_names.append("siblings")
+    return missing_names
 
 
 def other_settings(saved: SavedBucket, existing: SavedBucket) -> list[str]:
     """Return the names of the settings that differ between two buckets, except access settings."""
-    saved, existing = both = with_settings(saved, {}), with_settings(existing, {})
-    names = {name for bucket in both for name in bucket.properties}
-    differing = [n for n in names if saved.properties.get(n) != existing.properties.get(n)]
-    for name in {name for bucket in both for name, _, _ in bucket.documents}:
+    saved = with_settings(saved, {})
+    existing = with_settings(existing, {})
+    buckets = saved, existing
+    names = {name for bucket in buckets for name in bucket.properties}
+    differing_names = [n for n in names if saved.properties.get(n) != existing.properties.get(n)]
+    for name in {name for bucket in buckets for name, _, _ in bucket.documents}:
         old = saved.document(name)
         new = existing.document(name)
         # Webhook and mirror configuration includes start times, so compare only its presence.
         if bool(old) != bool(new) if name in (NOTIFICATION, REPLICATION) else old != new:
-            differing.append(name)
-    return sorted(differing)
+            differing_names.append(name)
+    return sorted(differing_names)

@@ -15,7 +15,8 @@ from dynamo.text.phrases import format_count, format_size, format_time
 BATCHES = 30
 """Maximum number of automatic prunes per retention period, since each scans all blobs."""
 
-LATE_RUNS, LATE_SHARE = 3, 0.2
+LATE_RUNS = 3
+LATE_SHARE = 0.2
 """Tolerated pruning delay, in typical backup intervals or as a fraction of the retention."""
 
 TURNOVER_FACTOR = 4
@@ -42,7 +43,7 @@ def find_expired(
     last snapshot from before it. Only a complete snapshot supersedes a complete one.
     """
     successors = {old: new for old, new in pairwise(times) if old in incomplete}
-    successors.update(pairwise(each for each in times if each not in incomplete))
+    successors.update(pairwise(time_ms for time_ms in times if time_ms not in incomplete))
     expiries = ((old, new + keep_ms) for old, new in sorted(successors.items()))
     return {old: expiry for old, expiry in expiries if expiry <= now_ms}
 
@@ -66,22 +67,24 @@ def explain_unusual_timing(
         )
     # Later snapshots do not count. Otherwise repeating the command would get past the guard.
     last_expiry = max(expired.values())
-    remaining = sum(each not in expired and each < last_expiry for each in times)
-    return "That is most of the history." if len(expired) > 2 * remaining else ""
+    remaining_count = sum(time_ms not in expired and time_ms < last_expiry for time_ms in times)
+    return "That is most of the history." if len(expired) > 2 * remaining_count else ""
 
 
-def explain_unusual_loss(expired: Sequence[SnapshotUsage], kept: Sequence[SnapshotUsage]) -> str:
-    """Explain why pruning would delete unusually much data, or return "". `kept` is newest
+def explain_unusual_loss(
+    expired: Sequence[SnapshotUsage], retained: Sequence[SnapshotUsage]
+) -> str:
+    """Explain why pruning would delete unusually much data, or return "". `retained` is newest
     first."""
-    files = max(kept[0].files, median_low(each.files for each in kept))
-    size = max(kept[0].size, median_low(each.size for each in kept))
-    turnover = max((each.last_copy_size for each in kept[1:]), default=0)
-    for old in expired:
-        has_shrunk = old.files > 2 * files or old.size > 2 * size
-        if has_shrunk or old.last_copy_size > max(old.size / 2, TURNOVER_FACTOR * turnover):
+    files = max(retained[0].files, median_low(usage.files for usage in retained))
+    size = max(retained[0].size, median_low(usage.size for usage in retained))
+    turnover = max((usage.last_copy_size for usage in retained[1:]), default=0)
+    for usage in expired:
+        has_shrunk = usage.files > 2 * files or usage.size > 2 * size
+        if has_shrunk or usage.last_copy_size > max(usage.size / 2, TURNOVER_FACTOR * turnover):
             return (
-                f"One snapshot has {format_count(old.files, 'file')} ({format_size(old.size)}), "
-                "most of which has since been deleted or replaced in the cluster. This may be "
-                "the last copy."
+                f"One snapshot has {format_count(usage.files, 'file')} "
+                f"({format_size(usage.size)}), most of which has since been deleted or replaced "
+                "in the cluster. This may be the last copy."
             )
     return ""

@@ -22,7 +22,9 @@ DAY_MS = 86_400_000
 KEEP_MS = 30 * DAY_MS
 """Default retention of a snapshot, counted from the creation of the next one."""
 
-PAGE_VERSIONS, PAGE_SMALL_BYTES, PAGE_LARGE_BYTES = 1000, 8 << 20, 256 << 20
+PAGE_VERSIONS = 1000
+PAGE_SMALL_BYTES = 8 << 20
+PAGE_LARGE_BYTES = 256 << 20
 """Page limits: number of versions, bytes of small files, and bytes of large files."""
 
 SMALL_BYTES = 64 * 1024
@@ -94,30 +96,30 @@ def snapshot_file_name(time_ms: int) -> str:
 def snapshot_time(name: str) -> int | None:
     """Return the time in the name of a snapshot's file, or None for any other name."""
     try:
-        then = datetime.strptime(name, "%Y-%m-%dT%H-%M-%S.%fZ").replace(tzinfo=UTC)
+        moment = datetime.strptime(name, "%Y-%m-%dT%H-%M-%S.%fZ").replace(tzinfo=UTC)
     except ValueError:
         return None
-    time_ms = (then - _EPOCH) // _MS
+    time_ms = (moment - _EPOCH) // _MS
     return time_ms if snapshot_file_name(time_ms) == name else None
 
 
 def cut_pages(records: Iterable[SavedRecord]) -> Iterator[list[SavedRecord]]:
     """Group records into pages. Full pages are split in half to leave space for growth."""
     page: list[SavedRecord] = []
-    filled = 0.0
-    half = 0
-    half_filled = 0.0
+    fill = 0.0
+    split_index = 0
+    split_fill = 0.0
     for record in records:
         page.append(record)
-        filled += _share_of_page(record)
-        if not half and filled >= 0.5:
-            half = len(page)
-            half_filled = filled
-        if filled >= 1:
-            yield page[:half]
-            page = page[half:]
-            filled = filled - half_filled
-            half, half_filled = (len(page), filled) if filled >= 0.5 else (0, 0.0)
+        fill += _share_of_page(record)
+        if not split_index and fill >= 0.5:
+            split_index = len(page)
+            split_fill = fill
+        if fill >= 1:
+            yield page[:split_index]
+            page = page[split_index:]
+            fill = fill - split_fill
+            split_index, split_fill = (len(page), fill) if fill >= 0.5 else (0, 0.0)
     if page:
         yield page
 
@@ -132,13 +134,13 @@ def _share_of_page(record: SavedRecord) -> float:
 
 def blobs_of(records: Iterable[SavedRecord]) -> list[StoredPiece]:
     """Return the distinct content blobs that these records reference."""
-    found: dict[StoredPiece, None] = {}
+    blobs: dict[StoredPiece, None] = {}
     for record in records:
         for version in record.versions:
-            found.update(dict.fromkeys(version.chunks))
+            blobs.update(dict.fromkeys(version.chunks))
             if version.bundled is not None:
-                found[version.bundled.bundle] = None
-    return list(found)
+                blobs[version.bundled.bundle] = None
+    return list(blobs)
 
 
 def thin_bundles(records: Iterable[SavedRecord]) -> set[StoredPiece]:
@@ -146,15 +148,15 @@ def thin_bundles(records: Iterable[SavedRecord]) -> set[StoredPiece]:
 
     Their contents are repacked, so that a few old files do not pin much space.
     """
-    used = Counter[StoredPiece]()
+    used_bytes = Counter[StoredPiece]()
     for record in records:
         for version in record.versions:
             if (part := version.bundled) is not None:
-                used[part.bundle] += part.stop - part.start
-    return {bundle for bundle, size in used.items() if 4 * size < bundle.size}
+                used_bytes[part.bundle] += part.stop - part.start
+    return {bundle for bundle, size in used_bytes.items() if 4 * size < bundle.size}
 
 
 def has_file_in(keys: Sequence[str], after: str, until: str | None) -> bool:
     """Return True if any of these sorted keys may have a record in (`after`, `until`]."""
-    at = bisect_left(keys, after.partition("\0")[0])
-    return at < len(keys) and (until is None or keys[at] <= until)
+    index = bisect_left(keys, after.partition("\0")[0])
+    return index < len(keys) and (until is None or keys[index] <= until)

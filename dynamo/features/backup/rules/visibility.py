@@ -13,22 +13,26 @@ Obstacle = Literal["marker", "version", "lifecycle"]
 
 
 def find_obstacles(
-    saved: Iterable[SavedRecord], held: Iterable[SavedRecord], lifecycle: str, now_ms: int
+    saved: Iterable[SavedRecord], existing: Iterable[SavedRecord], lifecycle: str, now_ms: int
 ) -> Iterator[tuple[str, Obstacle]]:
     """Yield the saved files that are hidden by a newer version or expired by a lifecycle rule.
 
     Both listings are sorted by key. In a dry run, the cluster's listing lacks the restored files.
     """
-    present = current_versions(held)
-    other = next(present, None)
+    cluster_files = current_versions(existing)
+    cluster_file = next(cluster_files, None)
     for file in current_versions(saved):
-        while other is not None and other.key < file.key:
-            other = next(present, None)
+        while cluster_file is not None and cluster_file.key < file.key:
+            cluster_file = next(cluster_files, None)
         if file.is_deleted:
             continue
         current = file
-        if other is not None and other.key == file.key and other.rank >= file.rank:
-            current = other
+        if (
+            cluster_file is not None
+            and cluster_file.key == file.key
+            and cluster_file.rank >= file.rank
+        ):
+            current = cluster_file
         # Different content under the same version id is reported when the record is uploaded.
         if current.version_id != file.version_id and current.content != file.content:
             yield file.key, "marker" if current.is_deleted else "version"

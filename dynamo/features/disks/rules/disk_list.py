@@ -52,13 +52,15 @@ class DiskList(msgspec.Struct, frozen=True):
     def put(self, *disks: ListedDisk) -> DiskList:
         """Return the list with these disks, in place of those with the same index."""
         by_index = {disk.index: disk for disk in (*self.disks, *disks)}
-        seen = {*self.seen, *(disk.folder for disk in disks if disk.folder)}
-        return DiskList(tuple(by_index[index] for index in sorted(by_index)), tuple(sorted(seen)))
+        known_folders = {*self.seen, *(disk.folder for disk in disks if disk.folder)}
+        return DiskList(
+            tuple(by_index[index] for index in sorted(by_index)), tuple(sorted(known_folders))
+        )
 
     def without(self, disks: Iterable[ListedDisk]) -> DiskList:
         """Return the list without these disks, unless they have changed."""
-        gone = set(disks)
-        return replace(self, disks=tuple(disk for disk in self.disks if disk not in gone))
+        removed_disks = set(disks)
+        return replace(self, disks=tuple(disk for disk in self.disks if disk not in removed_disks))
 
     @property
     def staying(self) -> list[ListedDisk]:
@@ -99,51 +101,51 @@ SILENT = DiskProbe(fault="does not answer")
 """The result of a probe that timed out."""
 
 
-def recall_disks(node: str, seen: Mapping[str, DiskProbe]) -> dict[int, ListedDisk]:
+def recall_disks(node: str, probes: Mapping[str, DiskProbe]) -> dict[int, ListedDisk]:
     """Reconstruct a node's disks from their labels, by index.
 
     An index with two labels is omitted: one may be a removed disk that still has deleted files.
     """
     disks = [
         ListedDisk(label.index, label.size, label.place, folder, id=label.id)
-        for folder, each in seen.items()
-        if (label := each.label) is not None and label.node == node
+        for folder, probe in probes.items()
+        if (label := probe.label) is not None and label.node == node
     ]
     claims = Counter(disk.index for disk in disks)
     return {disk.index: disk for disk in disks if claims[disk.index] == 1}
 
 
-def follow_labels(listed: DiskList, node: str, seen: Mapping[str, DiskProbe]) -> DiskList:
+def follow_labels(disk_list: DiskList, node: str, probes: Mapping[str, DiskProbe]) -> DiskList:
     """Update each disk's path to where its label was found.
 
     A disk known only from the ring adopts the label with its index.
     """
-    recalled = recall_disks(node, seen)
-    for disk in listed.disks:
-        paths = [folder for folder, each in seen.items() if is_at(disk, each)]
-        if not disk.id and (found := recalled.get(disk.index)):
-            listed = listed.put(replace(disk, folder=found.folder, id=found.id))
+    recovered_disks = recall_disks(node, probes)
+    for disk in disk_list.disks:
+        paths = [folder for folder, probe in probes.items() if is_at(disk, probe)]
+        if not disk.id and (recovered := recovered_disks.get(disk.index)):
+            disk_list = disk_list.put(replace(disk, folder=recovered.folder, id=recovered.id))
         elif paths and disk.folder not in paths:
-            listed = listed.put(replace(disk, folder=paths[0]))
-    return listed
+            disk_list = disk_list.put(replace(disk, folder=paths[0]))
+    return disk_list
 
 
-def is_at(disk: ListedDisk, seen: DiskProbe | None) -> bool:
+def is_at(disk: ListedDisk, probe: DiskProbe | None) -> bool:
     """Return True if the probed directory has this disk's label."""
-    return seen is not None and seen.label is not None and seen.label.id == disk.id
+    return probe is not None and probe.label is not None and probe.label.id == disk.id
 
 
-def find_fault(disk: ListedDisk, node: str, seen: DiskProbe | None) -> str:
+def find_fault(disk: ListedDisk, node: str, probe: DiskProbe | None) -> str:
     """Return why a disk is unusable according to its probe, or ""."""
     if not disk.index:
         return ""  # Without its data directory a node does not run.
-    if seen is None:
+    if probe is None:
         return "was not found in any folder of node.disks"
-    if is_at(disk, seen):
-        return "is read-only" if seen.is_read_only else ""
-    if seen.member == member_name(node, disk.index):
+    if is_at(disk, probe):
+        return "is read-only" if probe.is_read_only else ""
+    if probe.member == member_name(node, disk.index):
         return "has lost its label, which `dynamo disk add` gives back"
-    if seen.label is None:
-        return seen.fault or "is not mounted, or has lost its files"
-    other = "another disk" if seen.label.node == node else f"a disk of {seen.label.node}"
-    return f"is not there, because {other} is in its place"
+    if probe.label is None:
+        return probe.fault or "is not mounted, or has lost its files"
+    occupant = "another disk" if probe.label.node == node else f"a disk of {probe.label.node}"
+    return f"is not there, because {occupant} is in its place"

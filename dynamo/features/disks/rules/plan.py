@@ -22,64 +22,69 @@ class RingCapacity:
     limited_by: str
 
 
-def estimate_use(name: str, disk: DiskSpace, replicated: int, fragments: float) -> Use:
+def estimate_use(name: str, disk: DiskSpace, replicated_bytes: int, fragment_bytes: float) -> Use:
     """Return what a member stores, from the sizes of its replicated files and of its fragments."""
-    stored = max(replicated, 0) + round(fragments)
+    stored_bytes = max(replicated_bytes, 0) + round(fragment_bytes)
     # Files take less than their size if they are compressed, or share their chunks.
-    return Use(disk.id or name, disk.free, min(stored, disk.size - disk.free))
+    return Use(disk.id or name, disk.free, min(stored_bytes, disk.size - disk.free))
 
 
 def find_capacity(
-    ring: Ring, uses: Mapping[str, Use], shares: Mapping[str, float]
+    ring: Ring, usages: Mapping[str, Use], shares: Mapping[str, float]
 ) -> RingCapacity | None:
     """Return a ring's capacity, or None if no member's is known.
 
-    `uses` and `shares` are keyed by member. A disk that is down counts with its nominal size.
+    `usages` and `shares` are keyed by member. A disk that is down counts with its nominal size.
     """
-    capacity: Counter[str] = Counter({use.file_system: use.free for use in uses.values()})
-    for use in uses.values():
-        capacity[use.file_system] += use.stored
-    taken: dict[str, float] = {}
+    capacity: Counter[str] = Counter({usage.file_system: usage.free for usage in usages.values()})
+    for usage in usages.values():
+        capacity[usage.file_system] += usage.stored
+    total_shares: dict[str, float] = {}
     hosts: dict[str, str] = {}
     for member in ring.members:
-        if member.name in uses or member.size:
-            where = uses[member.name].file_system if member.name in uses else member.name
-            capacity.setdefault(where, member.size + RESERVED_BYTES)
-            taken[where] = taken.get(where, 0.0) + shares[member.name]
-            hosts[where] = host_of(member.name)
+        if member.name in usages or member.size:
+            file_system = usages[member.name].file_system if member.name in usages else member.name
+            capacity.setdefault(file_system, member.size + RESERVED_BYTES)
+            total_shares[file_system] = total_shares.get(file_system, 0.0) + shares[member.name]
+            hosts[file_system] = host_of(member.name)
     capacities = [
-        (int(max(capacity[where] - RESERVED_BYTES, 0) / share), hosts[where])
-        for where, share in taken.items()
+        (int(max(capacity[file_system] - RESERVED_BYTES, 0) / share), hosts[file_system])
+        for file_system, share in total_shares.items()
         if share
     ]
     return RingCapacity(*min(capacities)) if capacities else None
 
 
-def find_shares(ring: Ring, plain: int, coded: CodedFilesForecast) -> dict[str, float]:
+def find_shares(
+    ring: Ring, replicated_bytes: int, forecast: CodedFilesForecast
+) -> dict[str, float]:
     """Return the bytes that each member stores per logical byte, for the current mix of data.
 
-    `plain` is the logical size of the replicated files.
+    `replicated_bytes` is the logical size of the replicated files.
     """
-    load = coded.load(ring)
-    total = plain + coded.size
-    copied = plain / total if total else 1.0
+    load = forecast.load(ring)
+    total = replicated_bytes + forecast.size
+    replicated_share = replicated_bytes / total if total else 1.0
     return {
-        name: copied * ring.partitions_owned(name) / ring.partitions + load[name] / max(total, 1)
+        name: replicated_share * ring.partitions_owned(name) / ring.partitions
+        + load[name] / max(total, 1)
         for name in (member.name for member in ring.members)
     }
 
 
-def estimate_files(ring: Ring, stored: Mapping[str, int]) -> int:
-    """Extrapolate the logical size of all files from the bytes `stored` by complete members."""
-    known = [name for name in stored if ring.has_member(name)]
-    owned = sum(map(ring.partitions_owned, known))
-    return sum(stored[name] for name in known) * ring.partitions // owned if owned else 0
+def estimate_files(ring: Ring, stored_bytes: Mapping[str, int]) -> int:
+    """Extrapolate the logical size of all files from the `stored_bytes` of complete members."""
+    members = [name for name in stored_bytes if ring.has_member(name)]
+    replicas = sum(map(ring.partitions_owned, members))
+    return (
+        sum(stored_bytes[name] for name in members) * ring.partitions // replicas if replicas else 0
+    )
 
 
-def count_moves(before: Ring, after: Ring) -> int:
+def count_moves(old_ring: Ring, new_ring: Ring) -> int:
     """Return the number of partition replicas that change owner."""
-    copies = min(before.copies, len(before.hosts))
+    copies = min(old_ring.copies, len(old_ring.hosts))
     return sum(
-        len(set(after.owners(partition, copies)) - set(before.owners(partition, copies)))
-        for partition in range(before.partitions)
+        len(set(new_ring.owners(partition, copies)) - set(old_ring.owners(partition, copies)))
+        for partition in range(old_ring.partitions)
     )

@@ -41,14 +41,14 @@ def unwrap_key(wrapped: bytes, wrapping_key: bytes) -> bytes | None:
 @lru_cache(maxsize=4)
 def cluster_wrapping_key(sealing_key: bytes) -> bytes:
     """Derive the key that wraps content keys from the cluster's sealing key."""
-    derive = HKDF(hashes.SHA256(), CONTENT_KEY_BYTES, salt=None, info=b"dynamo content keys")
-    return derive.derive(sealing_key)
+    kdf = HKDF(hashes.SHA256(), CONTENT_KEY_BYTES, salt=None, info=b"dynamo content keys")
+    return kdf.derive(sealing_key)
 
 
 def crypt_from(content_key: bytes, nonce: bytes, offset: int = 0) -> Crypt:
     """Return a stream cipher positioned at byte `offset`."""
-    first = int.from_bytes(nonce + bytes(_BLOCK - NONCE_BYTES), "big") + offset // _BLOCK
-    mode = modes.CTR(first.to_bytes(_BLOCK, "big"))
+    counter = int.from_bytes(nonce + bytes(_BLOCK - NONCE_BYTES), "big") + offset // _BLOCK
+    mode = modes.CTR(counter.to_bytes(_BLOCK, "big"))
     crypt = Cipher(algorithms.AES(content_key), mode).encryptor().update
     if offset % _BLOCK:
         crypt(bytes(offset % _BLOCK))
@@ -69,14 +69,14 @@ class PartsDecryptor:
 
     def __call__(self, data: bytes) -> bytes:
         pieces = []
-        at = 0
-        while at < len(data):
+        offset = 0
+        while offset < len(data):
             while not self._left:
                 self._next_part()
-            piece = data[at : at + self._left]
+            piece = data[offset : offset + self._left]
             pieces.append(self._crypt(piece))
             self._left -= len(piece)
-            at += len(piece)
+            offset += len(piece)
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     def _next_part(self) -> None:

@@ -15,7 +15,8 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 SEALING_KEY_BYTES = 32
 NONCE_BYTES = 12
-_OPEN, _WRAPPED = b"\x00", b"\x01"
+_OPEN = b"\x00"
+_WRAPPED = b"\x01"
 """First byte of a stored sealing key: plaintext, or wrapped under the cluster secret."""
 
 
@@ -27,9 +28,9 @@ def seal(sealing_key: bytes, key_id: str, secret: str, nonce: bytes) -> bytes:
 def unseal(sealing_key: bytes, key_id: str, sealed: bytes) -> str | None:
     """Decrypt a secret. Return None if the sealing key or `key_id` does not match."""
     nonce = sealed[:NONCE_BYTES]
-    text = sealed[NONCE_BYTES:]
+    ciphertext = sealed[NONCE_BYTES:]
     try:
-        return ChaCha20Poly1305(sealing_key).decrypt(nonce, text, key_id.encode()).decode()
+        return ChaCha20Poly1305(sealing_key).decrypt(nonce, ciphertext, key_id.encode()).decode()
     except (InvalidTag, ValueError):
         return None
 
@@ -38,24 +39,26 @@ def wrap(sealing_key: bytes, cluster_secret: str | None, nonce: bytes) -> bytes:
     """Encode a sealing key for storage, encrypted if there is a cluster secret."""
     if cluster_secret is None:
         return _OPEN + sealing_key
-    sealed = ChaCha20Poly1305(_wrapping_key(cluster_secret)).encrypt(nonce, sealing_key, None)
-    return _WRAPPED + nonce + sealed
+    ciphertext = ChaCha20Poly1305(_wrapping_key(cluster_secret)).encrypt(nonce, sealing_key, None)
+    return _WRAPPED + nonce + ciphertext
 
 
-def unwrap(stored: bytes, cluster_secrets: Sequence[str | None]) -> tuple[bytes, str | None] | None:
+def unwrap(
+    stored_key: bytes, cluster_secrets: Sequence[str | None]
+) -> tuple[bytes, str | None] | None:
     """Return the sealing key and the secret that wrapped it (if any), or None if none matches."""
-    if stored[:1] == _OPEN and len(stored) == 1 + SEALING_KEY_BYTES:
-        return stored[1:], None
-    nonce = stored[1 : 1 + NONCE_BYTES]
-    text = stored[1 + NONCE_BYTES :]
+    if stored_key[:1] == _OPEN and len(stored_key) == 1 + SEALING_KEY_BYTES:
+        return stored_key[1:], None
+    nonce = stored_key[1 : 1 + NONCE_BYTES]
+    ciphertext = stored_key[1 + NONCE_BYTES :]
     for secret in filter(None, cluster_secrets):
         try:
-            return ChaCha20Poly1305(_wrapping_key(secret)).decrypt(nonce, text, None), secret
+            return ChaCha20Poly1305(_wrapping_key(secret)).decrypt(nonce, ciphertext, None), secret
         except (InvalidTag, ValueError):
             continue
     return None
 
 
 def _wrapping_key(cluster_secret: str) -> bytes:
-    derive = HKDF(hashes.SHA256(), SEALING_KEY_BYTES, salt=None, info=b"dynamo sealing key")
-    return derive.derive(cluster_secret.encode())
+    kdf = HKDF(hashes.SHA256(), SEALING_KEY_BYTES, salt=None, info=b"dynamo sealing key")
+    return kdf.derive(cluster_secret.encode())
