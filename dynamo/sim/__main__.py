@@ -38,26 +38,28 @@ class _Parser(argparse.ArgumentParser):
 
 def main(arguments: Sequence[str]) -> int:
     parser = _arguments()
-    given = parser.parse_args(arguments)
-    asked = [given.seeds, given.seed, given.plan, given.shrink or None]
-    if given.shrink is True and given.seed is None and given.plan is None:
+    options = parser.parse_args(arguments)
+    selectors = [options.seeds, options.seed, options.plan, options.shrink or None]
+    if options.shrink is True and options.seed is None and options.plan is None:
         parser.error("--shrink needs a seed: --shrink N")
-    if type(given.shrink) is int:
-        given.seed = given.shrink
-    if all(what is None for what in asked):
+    if type(options.shrink) is int:
+        options.seed = options.shrink
+    if all(selector is None for selector in selectors):
         parser.error("give --seeds COUNT, --seed N or --plan FILE")
-    if given.seeds is not None and (given.seed is not None or given.plan is not None):
+    if options.seeds is not None and (options.seed is not None or options.plan is not None):
         parser.error("--seeds runs many, so it cannot be used with --seed, --shrink or --plan")
-    if given.seeds is not None:
-        return _sweep(range(given.start, given.start + given.seeds), given.jobs, given.flag)
+    if options.seeds is not None:
+        return _sweep(
+            range(options.start, options.start + options.seeds), options.jobs, options.flag
+        )
     silence()
-    draw = RUNS[given.flag][0]
-    plan = _plan(parser, given.plan) if given.plan is not None else draw(given.seed)
+    draw_plan = RUNS[options.flag][0]
+    plan = _plan(parser, options.plan) if options.plan is not None else draw_plan(options.seed)
     if plan.operator_buckets:
-        given.flag = "--operator"
-    if given.shrink:
-        return _shrink(plan, given.out or f"seed-{plan.seed}.json", given.runs)
-    return _story(plan, traced=given.trace, flag=given.flag)
+        options.flag = "--operator"
+    if options.shrink:
+        return _shrink(plan, options.out or f"seed-{plan.seed}.json", options.runs)
+    return _story(plan, traced=options.trace, flag=options.flag)
 
 
 def _arguments() -> _Parser:
@@ -68,19 +70,19 @@ def _arguments() -> _Parser:
         "--jobs", type=_positive, default=os.cpu_count() or 1, help="processes: %(default)s"
     )
     parser.add_argument("--seed", type=int, metavar="N", help="run one seed")
-    kinds = parser.add_mutually_exclusive_group()
-    for flag, runs in (
+    modes = parser.add_mutually_exclusive_group()
+    for flag, description in (
         ("--retries", "frequent client retries"),
         ("--codes", "erasure coding"),
         ("--operator", "operator commands on a failing cluster"),
     ):
-        kinds.add_argument(
+        modes.add_argument(
             flag,
             dest="flag",
             action="store_const",
             const=flag,
             default="",
-            help=f"simulate {runs}",
+            help=f"simulate {description}",
         )
     parser.add_argument("--trace", action="store_true", help="print every simulated event")
     parser.add_argument("--plan", metavar="FILE", help="run a plan that --shrink has saved")
@@ -112,19 +114,19 @@ def _plan(parser: _Parser, path: str) -> Plan:
 
 def _sweep(seeds: Sequence[int], jobs: int, flag: str) -> int:
     report = Report(flag)
-    began = time.perf_counter()
-    work = RUNS[flag][1]
-    bar = SeedProgress(len(seeds))
+    started_at = time.perf_counter()
+    run_seed = RUNS[flag][1]
+    progress_bar = SeedProgress(len(seeds))
     interrupted = False
     try:
-        for outcome in over_seeds(seeds, min(jobs, len(seeds)), work, silence):
+        for outcome in over_seeds(seeds, min(jobs, len(seeds)), run_seed, silence):
             report.add(outcome)
             failed = isinstance(outcome, Crash) or bool(outcome.tally.violations)
-            bar.step(outcome.seed, failed=failed)
+            progress_bar.step(outcome.seed, failed=failed)
     except KeyboardInterrupt:
         interrupted = True
-    bar.close()
-    for line in report.lines(time.perf_counter() - began):
+    progress_bar.close()
+    for line in report.lines(time.perf_counter() - started_at):
         print(line)
     if interrupted:
         print(f"interrupted after {report.seeds} of {len(seeds)} seeds")
@@ -145,38 +147,38 @@ def _story(plan: Plan, *, traced: bool, flag: str) -> int:
     return 1 if outcome.tally.violations else 0
 
 
-def _shrink(plan: Plan, out: str, runs: int) -> int:
+def _shrink(plan: Plan, output_path: str, runs_max: int) -> int:
     violations = running.run(plan).tally.violations
     if not violations:
         print(f"seed {plan.seed} violates no invariant, so there is nothing to shrink")
         return 0
-    wanted = violations[0].invariant
-    print(f"seed {plan.seed} violates {wanted}: {violations[0].text}")
-    until = time.perf_counter() + SHRINK_SECONDS
+    invariant = violations[0].invariant
+    print(f"seed {plan.seed} violates {invariant}: {violations[0].text}")
+    deadline = time.perf_counter() + SHRINK_SECONDS
     shrinker = Shrinker(
-        lambda plan: _violates(plan, wanted),
-        runs_max=runs,
-        expired=lambda: time.perf_counter() > until,
+        lambda plan: _violates(plan, invariant),
+        runs_max=runs_max,
+        expired=lambda: time.perf_counter() > deadline,
         told=lambda plan: print(
             f"  {len(plan.faults)} faults, {len(plan.operations)} operations", file=sys.stderr
         ),
     )
     try:
-        small = shrinker.shrink(plan)
+        minimal_plan = shrinker.shrink(plan)
     except KeyboardInterrupt:
-        small = shrinker.best or plan
-    Path(out).write_bytes(to_json(small))
-    for line in in_words(small):
+        minimal_plan = shrinker.best or plan
+    Path(output_path).write_bytes(to_json(minimal_plan))
+    for line in in_words(minimal_plan):
         print(line)
-    for violation in running.run(small).tally.violations:
+    for violation in running.run(minimal_plan).tally.violations:
         print(f"{violation.invariant} at {violation.at:.3f} s: {violation.text}")
-    print(f"saved after {shrinker.runs} runs: python -m dynamo.sim --plan {out} --trace")
+    print(f"saved after {shrinker.runs} runs: python -m dynamo.sim --plan {output_path} --trace")
     return 1
 
 
 def _violates(plan: Plan, invariant: str) -> bool:
-    found = running.run(plan).tally.violations
-    return any(violation.invariant == invariant for violation in found)
+    violations = running.run(plan).tally.violations
+    return any(violation.invariant == invariant for violation in violations)
 
 
 if __name__ == "__main__":

@@ -52,33 +52,39 @@ def watching_logs(world: World, tally: Tally) -> Iterator[None]:
     @provider(ILogObserver)
     def observe(event: LogEvent) -> None:
         level = event.get("log_level", LogLevel.info)
-        ours = str(event.get("log_namespace", "")).startswith("dynamo")
-        if level < (LogLevel.info if ours else LogLevel.warn):
+        is_dynamo_event = str(event.get("log_namespace", "")).startswith("dynamo")
+        if level < (LogLevel.info if is_dynamo_event else LogLevel.warn):
             return
-        who = current[0] or "sim"
-        text = _format_event(event)
-        world.trace.add(who, f"log {level.name}: {text}")
-        is_alarm = level is LogLevel.critical and not any(words in text for words in _REFUSALS)
+        source = current[0] or "sim"
+        message = _format_event(event)
+        world.trace.add(source, f"log {level.name}: {message}")
+        is_alarm = level is LogLevel.critical and not any(
+            refusal in message for refusal in _REFUSALS
+        )
         if event.get("log_failure") is not None or is_alarm:
-            tally.broken(INVARIANT, world.elapsed(), f"{who}: {text}")
+            tally.broken(INVARIANT, world.elapsed(), f"{source}: {message}")
 
-    before = log.level()
+    previous_level = log.level()
     log.set_level("info")
     globalLogPublisher.addObserver(observe)
     try:
         yield
     finally:
         globalLogPublisher.removeObserver(observe)
-        log.set_level(before)
+        log.set_level(previous_level)
 
 
 def _format_event(event: LogEvent) -> str:
     """Format a log event on one line, including any exception and its innermost frames."""
-    text = formatEvent(event)
+    message = formatEvent(event)
     failure = event.get("log_failure")
     if failure is not None:
         rows = str(failure.getTraceback()).strip().splitlines()
-        where = [row.strip() for row in rows if row.strip().startswith("File ")]
-        last = [row.replace('"', "").split("/dynamo/")[-1] for row in where[-TRACEBACK_LINES:]]
-        text += f" [{failure.type.__name__}: {failure.getErrorMessage()}] at {'; '.join(last)}"
-    return _ADDRESS.sub("", " ".join(text.split()))
+        frames = [row.strip() for row in rows if row.strip().startswith("File ")]
+        inner_frames = [
+            row.replace('"', "").split("/dynamo/")[-1] for row in frames[-TRACEBACK_LINES:]
+        ]
+        message += (
+            f" [{failure.type.__name__}: {failure.getErrorMessage()}] at {'; '.join(inner_frames)}"
+        )
+    return _ADDRESS.sub("", " ".join(message.split()))

@@ -94,20 +94,20 @@ class Report:
         )
         for seed, violations in sorted(self.failing.items()):
             yield from failure(seed, violations, self._flag)
-        for seed, text in sorted(self.crashes.items()):
-            yield f"seed {seed} could not be run: {text.strip()}"
+        for seed, message in sorted(self.crashes.items()):
+            yield f"seed {seed} could not be run: {message.strip()}"
             yield _replay(seed, self._flag)
         if self.untested:
-            for what in self.never():
-                yield f"never tested: {what}"
+            for gap in self.never():
+                yield f"never tested: {gap}"
 
 
 def failure(seed: int, violations: tuple[Violation, ...], flag: str = "") -> Iterable[str]:
     """Yield a seed's violations and its replay command."""
     yield f"seed {seed} violates {', '.join(dict.fromkeys(v.invariant for v in violations))}"
     for violation in violations[:SHOWN_MAX]:
-        about = INVARIANTS.get(violation.invariant)
-        promise = f" ({about.promise})" if about else ""
+        invariant = INVARIANTS.get(violation.invariant)
+        promise = f" ({invariant.promise})" if invariant else ""
         yield f"  {violation.invariant}{promise} at {violation.at:.3f} s: {violation.text}"
     if len(violations) > SHOWN_MAX:
         yield f"  and {len(violations) - SHOWN_MAX} more"
@@ -123,8 +123,8 @@ def summary(outcome: Outcome, flag: str = "") -> Iterable[str]:
         f"seed {outcome.seed}: {outcome.size} nodes, {outcome.seconds:.1f} virtual seconds, "
         f"settled {outcome.settled_after:.1f} s after the last fault, {outcome.cpu:.2f} s CPU"
     )
-    for what, count in sorted(outcome.operations.items()):
-        yield f"request {what} {count}"
+    for label, count in sorted(outcome.operations.items()):
+        yield f"request {label} {count}"
     for kind, count in sorted(outcome.faults.items()):
         yield f"fault {kind} injected={count}"
     yield from _counts(outcome.tally, flag)
@@ -133,15 +133,15 @@ def summary(outcome: Outcome, flag: str = "") -> Iterable[str]:
 
 
 def _counts(tally: Tally, flag: str) -> Iterable[str]:
-    violated = Counter(violation.invariant for violation in tally.violations)
-    for name in dict.fromkeys((*_invariants(flag), *violated)):
-        yield f"{name} exercised={tally.exercised[name]} violated={violated[name]}"
+    violation_counts = Counter(violation.invariant for violation in tally.violations)
+    for name in dict.fromkeys((*_invariants(flag), *violation_counts)):
+        yield f"{name} exercised={tally.exercised[name]} violated={violation_counts[name]}"
 
 
 def _invariants(flag: str) -> tuple[str, ...]:
     if flag == OPERATOR:
         return operator_run.INVARIANTS
-    return tuple(name for name, about in INVARIANTS.items() if not about.needs_operator)
+    return tuple(name for name, invariant in INVARIANTS.items() if not invariant.needs_operator)
 
 
 try:
@@ -154,8 +154,8 @@ class SeedProgress:
     """Reports progress and failed seeds on standard error."""
 
     def __init__(self, total: int) -> None:
-        shown = tqdm is not None and sys.stderr.isatty()
-        self._bar: Any = tqdm(total=total, unit="seed", smoothing=0.1) if shown else None
+        has_bar = tqdm is not None and sys.stderr.isatty()
+        self._bar: Any = tqdm(total=total, unit="seed", smoothing=0.1) if has_bar else None
         self._failed = 0
 
     def step(self, seed: int, *, failed: bool) -> None:

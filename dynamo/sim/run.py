@@ -51,12 +51,15 @@ REBORN_SHARE = 0.15
 PROCESSES_SHARE = 0.25
 DISKS_SHARES = {False: 0.3, True: 0.7}
 """Fraction of multi-process runs with one process per disk. The key is True for ring changes."""
-SIZES_WITH_PROCESSES, SECONDS_WITH_PROCESSES = (3, 3, 4), (55.0, 75.0)
+SIZES_WITH_PROCESSES = (3, 3, 4)
+SECONDS_WITH_PROCESSES = (55.0, 75.0)
 """Choices for the host count and duration of multi-process runs, reduced to limit CPU time."""
 CODES_SHARE = 0.12
-SIZES_WITH_CODES, SECONDS_WITH_CODES = (4, 4, 5, 5, 6), (45.0, 65.0)
+SIZES_WITH_CODES = (4, 4, 5, 5, 6)
+SECONDS_WITH_CODES = (45.0, 65.0)
 """Cluster sizes (with one disk per host) and durations for erasure coding runs."""
-MEMBERS_MAX, HOSTS_MAX = 5, 7
+MEMBERS_MAX = 5
+HOSTS_MAX = 7
 """Limits on initial and total hosts in runs with ring changes."""
 
 
@@ -75,19 +78,19 @@ class _RunStage:
     links: bool
     """True if the run has only network faults."""
 
-    def dice(self, what: str) -> Random:
-        """Return an independent random generator, derived from the seed and the label `what`."""
-        return Random(f"{self.seed}:{what}")
+    def dice(self, label: str) -> Random:
+        """Return an independent random generator, derived from the seed and `label`."""
+        return Random(f"{self.seed}:{label}")
 
 
 def plan(seed: int, *, size: int = 0, seconds: float = 0.0) -> Plan:
     """Generate the default plan for a seed. A `size` or `seconds` of 0 is chosen randomly."""
     if has_processes(seed):
-        drawn = _plan_for_processes(seed, size, seconds, with_disks=has_disks(seed))
+        run_plan = _plan_for_processes(seed, size, seconds, with_disks=has_disks(seed))
     else:
-        drawn = _plan_for_hosts(seed, size, seconds, HOSTS_MAX)
-    drawn = _with_readers(drawn)
-    return erasure_coding.add(Random(f"{seed}:codes"), drawn) if has_codes(seed) else drawn
+        run_plan = _plan_for_hosts(seed, size, seconds, HOSTS_MAX)
+    run_plan = _with_readers(run_plan)
+    return erasure_coding.add(Random(f"{seed}:codes"), run_plan) if has_codes(seed) else run_plan
 
 
 def plan_with_codes(seed: int) -> Plan:
@@ -95,10 +98,10 @@ def plan_with_codes(seed: int) -> Plan:
     rng = Random(f"{seed}:codes")
     seconds = round(rng.uniform(*SECONDS_WITH_CODES), 3)
     if rng.random() < 0.5:
-        drawn = _plan_for_processes(seed, 0, seconds, with_disks=True)
+        run_plan = _plan_for_processes(seed, 0, seconds, with_disks=True)
     else:
-        drawn = _plan_for_hosts(seed, rng.choice(SIZES_WITH_CODES), seconds, HOSTS_MAX)
-    return erasure_coding.add(rng, _with_readers(drawn))
+        run_plan = _plan_for_hosts(seed, rng.choice(SIZES_WITH_CODES), seconds, HOSTS_MAX)
+    return erasure_coding.add(rng, _with_readers(run_plan))
 
 
 def plan_with_retries(seed: int) -> Plan:
@@ -106,23 +109,25 @@ def plan_with_retries(seed: int) -> Plan:
     return _with_readers(retries.draw(seed, links=hints_only(seed)))
 
 
-def _with_readers(drawn: Plan) -> Plan:
-    rng = Random(f"{drawn.seed}:readers")
+def _with_readers(run_plan: Plan) -> Plan:
+    rng = Random(f"{run_plan.seed}:readers")
     if rng.random() >= READERS_SHARE:
-        return drawn
-    return attrs.evolve(drawn, readers=feed_readers.draw(rng, drawn.operations, drawn.seconds))
+        return run_plan
+    return attrs.evolve(
+        run_plan, readers=feed_readers.draw(rng, run_plan.operations, run_plan.seconds)
+    )
 
 
 def _plan_for_processes(seed: int, size: int, seconds: float, *, with_disks: bool) -> Plan:
     rng = Random(f"{seed}:processes")
     size = size or rng.choice(SIZES_WITH_PROCESSES)
     seconds = seconds or round(rng.uniform(*SECONDS_WITH_PROCESSES), 3)
-    drawn = _plan_for_hosts(seed, size, seconds, min(size + 1, HOSTS_MAX))
-    names = [f"n{number}" for number in range(1, drawn.size + 1)]
-    drawn = hosts.spread(rng, drawn, names, links=hints_only(seed))
+    run_plan = _plan_for_hosts(seed, size, seconds, min(size + 1, HOSTS_MAX))
+    names = [f"n{number}" for number in range(1, run_plan.size + 1)]
+    run_plan = hosts.spread(rng, run_plan, names, links=hints_only(seed))
     if not with_disks:
-        return drawn
-    return host_disks.draw(Random(f"{seed}:disks"), drawn, names, links=hints_only(seed))
+        return run_plan
+    return host_disks.draw(Random(f"{seed}:disks"), run_plan, names, links=hints_only(seed))
 
 
 def _plan_for_hosts(seed: int, size: int, seconds: float, hosts_max: int) -> Plan:
@@ -134,36 +139,36 @@ def _plan_for_hosts(seed: int, size: int, seconds: float, hosts_max: int) -> Pla
         founders = min(size, MEMBERS_MAX)
         size = min(founders + rng.choice((1, 2, 2)), hosts_max)
     names = tuple([f"n{number}" for number in range(1, size + 1)])
-    stage = _RunStage(seed, names, rng.randint(2, 4), seconds, founders, hints_only(seed))
-    scenes = _scenes(stage)
-    drawn = _faults(stage, scenes)
-    operations = _operations(stage, scenes, drawn)
-    if kinds := pauses.choose_kinds(stage.dice("sleepers"), links=stage.links):
-        asleep = pauses.draw(
-            stage.dice("sleeps"),
+    params = _RunStage(seed, names, rng.randint(2, 4), seconds, founders, hints_only(seed))
+    script = _scenes(params)
+    planned_faults = _faults(params, script)
+    operations = _operations(params, script, planned_faults)
+    if kinds := pauses.choose_kinds(params.dice("sleepers"), links=params.links):
+        pause_script = pauses.draw(
+            params.dice("sleeps"),
             names=names[: founders or None],
-            clients=stage.clients,
+            clients=params.clients,
             seconds=seconds,
             partitions=settings(seed)["cluster"]["partitions"],
             kinds=kinds,
             first=_next_number(operations),
         )
-        drawn += tuple(asleep.faults)
-        operations += tuple(asleep.operations)
+        planned_faults += tuple(pause_script.faults)
+        operations += tuple(pause_script.operations)
     if has_races(seed):
         # Favor the initial members, since the other machines are off for most of the run.
-        entries = names + 3 * names[:founders]
-        races = Races(stage.dice("races"), entries, stage.clients, _next_number(operations))
-        races.draw(drawn, seconds, links=stage.links)
-        drawn += tuple(races.faults)
+        coordinators = names + 3 * names[:founders]
+        races = Races(params.dice("races"), coordinators, params.clients, _next_number(operations))
+        races.draw(planned_faults, seconds, links=params.links)
+        planned_faults += tuple(races.faults)
         operations += tuple(races.operations)
     return Plan(
         seed=seed,
         size=size,
-        clients=stage.clients,
+        clients=params.clients,
         seconds=seconds,
         operations=in_order(operations, seconds),
-        faults=drawn,
+        faults=planned_faults,
         founders=founders,
     )
 
@@ -172,75 +177,90 @@ def _next_number(operations: Sequence[Operation]) -> int:
     return max(operation.number for operation in operations) + 1
 
 
-def _scenes(stage: _RunStage) -> Script | None:
-    what = scenarios.situation(stage.seed, bool(stage.founders))
-    if not what:
+def _scenes(params: _RunStage) -> Script | None:
+    situation = scenarios.situation(params.seed, bool(params.founders))
+    if not situation:
         return None
     return scenarios.draw(
-        stage.dice("scenes"),
-        what,
-        names=stage.names,
-        founders=stage.founders,
-        clients=stage.clients,
-        seconds=stage.seconds,
-        links=stage.links,
+        params.dice("scenes"),
+        situation,
+        names=params.names,
+        founders=params.founders,
+        clients=params.clients,
+        seconds=params.seconds,
+        links=params.links,
     )
 
 
-def _faults(stage: _RunStage, scenes: Script | None) -> tuple[PlannedFault, ...]:
-    names = stage.names
-    seconds = stage.seconds
-    if scenes is not None:
-        drawn = tuple(scenes.faults)
+def _faults(params: _RunStage, script: Script | None) -> tuple[PlannedFault, ...]:
+    names = params.names
+    seconds = params.seconds
+    if script is not None:
+        planned_faults = tuple(script.faults)
     else:
-        kinds = LINK_KINDS if stage.links else FAILURES
-        drawn = faults.draw(stage.dice("faults"), names=names, seconds=seconds, kinds=kinds)
-        if stage.founders:
-            drawn = _add_ring_changes(stage, drawn)
-    drawn += faults.draw_around_flips(stage.dice("apart"), drawn, names=names)
-    last = stage.dice("last")
-    return drawn + faults.draw_last(last, names=names, seconds=seconds, links=stage.links)
+        kinds = LINK_KINDS if params.links else FAILURES
+        planned_faults = faults.draw(
+            params.dice("faults"), names=names, seconds=seconds, kinds=kinds
+        )
+        if params.founders:
+            planned_faults = _add_ring_changes(params, planned_faults)
+    planned_faults += faults.draw_around_flips(params.dice("apart"), planned_faults, names=names)
+    final_rng = params.dice("last")
+    return planned_faults + faults.draw_last(
+        final_rng, names=names, seconds=seconds, links=params.links
+    )
 
 
 def _operations(
-    stage: _RunStage, scenes: Script | None, drawn: tuple[PlannedFault, ...]
+    params: _RunStage, script: Script | None, planned_faults: tuple[PlannedFault, ...]
 ) -> tuple[Operation, ...]:
     """Generate the random workload and the operations that target faults, sorted by time."""
-    names = stage.names
-    clients = stage.clients
-    seconds = stage.seconds
-    found = workload.draw(
-        stage.dice("operations"),
+    names = params.names
+    clients = params.clients
+    seconds = params.seconds
+    operations = workload.draw(
+        params.dice("operations"),
         names=names,
         clients=clients,
         seconds=seconds,
-        rate=(OPERATIONS_BESIDE_RACES if has_races(stage.seed) else OPERATIONS) / seconds,
-        members=STAYING_MIN if stage.founders else 0,
+        rate=(OPERATIONS_BESIDE_RACES if has_races(params.seed) else OPERATIONS) / seconds,
+        members=STAYING_MIN if params.founders else 0,
     )
-    first = _next_number(found)
-    found += workload.around(stage.dice("around"), drawn, names=names, clients=clients, first=first)
-    if scenes is not None:
-        first = _next_number(found)
-        found += tuple(attrs.evolve(o, number=o.number + first) for o in scenes.operations)
-    if stage.dice("reborn").random() < REBORN_SHARE:
-        dice = stage.dice("lives")
-        first = _next_number(found)
-        found += workload.lives(dice, names=names, clients=clients, seconds=seconds, first=first)
+    first_number = _next_number(operations)
+    operations += workload.around(
+        params.dice("around"), planned_faults, names=names, clients=clients, first=first_number
+    )
+    if script is not None:
+        first_number = _next_number(operations)
+        operations += tuple(
+            attrs.evolve(operation, number=operation.number + first_number)
+            for operation in script.operations
+        )
+    if params.dice("reborn").random() < REBORN_SHARE:
+        rng = params.dice("lives")
+        first_number = _next_number(operations)
+        operations += workload.lives(
+            rng, names=names, clients=clients, seconds=seconds, first=first_number
+        )
     # Drop operations that would overlap the final checks.
-    return in_order(found, seconds)
+    return in_order(operations, seconds)
 
 
 def _add_ring_changes(
-    stage: _RunStage, drawn: tuple[PlannedFault, ...]
+    params: _RunStage, planned_faults: tuple[PlannedFault, ...]
 ) -> tuple[PlannedFault, ...]:
     """Generate ring changes, and combine them with all, half or none of the given faults."""
-    rng = stage.dice("changes")
-    kept = tuple([fault for fault in drawn if rng.random() < 0.5])
-    drawn = rng.choice((drawn, kept, kept, ()))
-    changed = faults.draw_changes(
-        rng, names=stage.names, founders=stage.founders, seconds=stage.seconds, links=stage.links
+    rng = params.dice("changes")
+    sampled_faults = tuple([fault for fault in planned_faults if rng.random() < 0.5])
+    planned_faults = rng.choice((planned_faults, sampled_faults, sampled_faults, ()))
+    ring_changes = faults.draw_changes(
+        rng,
+        names=params.names,
+        founders=params.founders,
+        seconds=params.seconds,
+        links=params.links,
     )
-    return tuple(sorted((*drawn, *changed), key=lambda fault: fault.at))
+    return tuple(sorted((*planned_faults, *ring_changes), key=lambda fault: fault.at))
 
 
 def changes(seed: int) -> bool:
@@ -312,14 +332,14 @@ def run(
     plan: Plan, *, traced: bool = False, write: Callable[[str], object] | None = None
 ) -> Outcome:
     """Execute a plan. If `traced`, pass each trace line to `write`."""
-    cpu = time.process_time()
+    start_cpu_s = time.process_time()
     # Twisted reports an unhandled error when its Deferred is collected. That must not depend on
     # earlier runs in this process, so garbage is only collected before and after a run.
     gc.collect()
     gc.disable()
     uses_s3 = any(operation.kind == "delete_version" for operation in plan.operations)
     sections = SETTINGS if plan.operator_buckets else settings(plan.seed)
-    leader = OperatorRun if plan.operator_buckets else _Run
+    runner_class = OperatorRun if plan.operator_buckets else _Run
     try:
         world = World(
             plan.seed,
@@ -335,12 +355,12 @@ def run(
         )
         tally = Tally()
         with watching_logs(world, tally):
-            outcome = leader(plan, world, tally).outcome()
+            outcome = runner_class(plan, world, tally).outcome()
             gc.collect()  # Unhandled errors are logged now.
         digest = world.trace.digest() if traced else ""
     finally:
         gc.enable()
-    return attrs.evolve(outcome, digest=digest, cpu=time.process_time() - cpu)
+    return attrs.evolve(outcome, digest=digest, cpu=time.process_time() - start_cpu_s)
 
 
 def run_seed(seed: int) -> Outcome:
@@ -383,9 +403,9 @@ class _Run:
             self._clients.begin()
             self._faults.begin(self._plan.faults)
             world.run_for(self._plan.seconds)
-            away = self._faults.cut_off()
-            if away:
-                self._oracle.cut_off(away)
+            isolated_nodes = self._faults.cut_off()
+            if isolated_nodes:
+                self._oracle.cut_off(isolated_nodes)
             world.trace.add("sim", "all faults are over")
             self._faults.heal()
             self._settle()
@@ -401,13 +421,13 @@ class _Run:
         )
 
     def _why_not_ready(self) -> str:
-        present = self._world.present()
-        for name in present:
+        members = self._world.present()
+        for name in members:
             node = self._world.node(name)
-            why = why_not_ready(node.view, node.defaults)
-            alive = sum(m.liveness == "alive" for m in node.view.members())
-            if why or alive < len(present):
-                return f"{name}: {why or f'sees {alive} members'}"
+            reason = why_not_ready(node.view, node.defaults)
+            alive_count = sum(m.liveness == "alive" for m in node.view.members())
+            if reason or alive_count < len(members):
+                return f"{name}: {reason or f'sees {alive_count} members'}"
         return ""
 
     def _ready(self) -> bool:
@@ -420,14 +440,14 @@ class _Run:
 
     def _settle(self) -> None:
         world = self._world
-        began = self._world.schedule.now
+        started_at = self._world.schedule.now
         if world.run_until(lambda: self._clients.idle() and self._faults.calm, POLL_S, SETTLE_S):
             self._oracle.settle(self._faults.release, self._faults.rot)
         else:
-            why = "A client is still waiting for an answer."
+            reason = "A client is still waiting for an answer."
             if self._clients.idle():
-                why = f"Only these nodes run: {', '.join(world.running())}."
-            message = f"Not settled {SETTLE_S:g} s after the last fault. {why}"
+                reason = f"Only these nodes run: {', '.join(world.running())}."
+            message = f"Not settled {SETTLE_S:g} s after the last fault. {reason}"
             self._tally.broken("I6", world.elapsed(), message)
-        self._settled_after = world.schedule.now - began
+        self._settled_after = world.schedule.now - started_at
         self._notes.trace_violations()

@@ -46,55 +46,59 @@ class _Child:
 def over_seeds(
     seeds: Iterable[int],
     jobs: int,
-    work: Work,
-    begin: Callable[[], object],
+    run_seed: Work,
+    initializer: Callable[[], object],
     *,
     limit: float = SEED_S,
 ) -> Iterator[Any]:
-    """Run `work(seed)` in `jobs` processes, and yield each result or `Crash` as it completes.
+    """Run `run_seed(seed)` in `jobs` processes, and yield each result or `Crash` as it completes.
 
-    Each worker calls `begin()` first. `limit` is the timeout per seed, in seconds.
+    Each worker calls `initializer()` first. `timeout_s` applies to each seed.
     """
-    left = iter(seeds)
-    children: list[_Child] = []
+    remaining_seeds = iter(seeds)
+    workers: list[_Child] = []
     try:
         for _ in range(jobs):
-            children += _start_worker(work, begin, left)
-        while children:
-            wait([child.pipe for child in children], timeout=1.0)
-            for child in list(children):
-                result = _poll_result(child, limit)
+            workers += _start_worker(run_seed, initializer, remaining_seeds)
+        while workers:
+            wait([worker.pipe for worker in workers], timeout=1.0)
+            for worker in list(workers):
+                result = _poll_result(worker, limit)
                 if result is None:
                     continue
                 yield result
-                if not child.process.is_alive() or child.pipe.closed:
-                    children.remove(child)
-                    children += _start_worker(work, begin, left)
-                elif (seed := next(left, None)) is not None:
-                    _give(child, seed)
+                if not worker.process.is_alive() or worker.pipe.closed:
+                    workers.remove(worker)
+                    workers += _start_worker(run_seed, initializer, remaining_seeds)
+                elif (seed := next(remaining_seeds, None)) is not None:
+                    _give(worker, seed)
                 else:
-                    children.remove(child)
-                    child.pipe.close()
-                    child.process.join()
+                    workers.remove(worker)
+                    worker.pipe.close()
+                    worker.process.join()
     finally:
-        for child in children:
-            child.process.kill()
-            child.process.join()
+        for worker in workers:
+            worker.process.kill()
+            worker.process.join()
 
 
-def _start_worker(work: Work, begin: Callable[[], object], left: Iterator[int]) -> list[_Child]:
+def _start_worker(
+    run_seed: Work, initializer: Callable[[], object], remaining_seeds: Iterator[int]
+) -> list[_Child]:
     """Start a worker on the next seed. Return it in a list, which is empty if no seed is left."""
-    seed = next(left, None)
+    seed = next(remaining_seeds, None)
     if seed is None:
         return []
-    here, there = _spawn.Pipe()
-    process = _spawn.Process(target=_worker_main, args=(there, work, begin), daemon=True)
+    parent_pipe, worker_pipe = _spawn.Pipe()
+    process = _spawn.Process(
+        target=_worker_main, args=(worker_pipe, run_seed, initializer), daemon=True
+    )
     with _interrupts_held_back():
         process.start()
-    there.close()
-    child = _Child(process, here)
-    _give(child, seed)
-    return [child]
+    worker_pipe.close()
+    worker = _Child(process, parent_pipe)
+    _give(worker, seed)
+    return [worker]
 
 
 @contextmanager
@@ -104,42 +108,43 @@ def _interrupts_held_back() -> Iterator[None]:
     Workers inherit the signal mask, so Ctrl-C during their imports prints no traceback.
     """
     resource_tracker.ensure_running()  # Starting the tracker later would unblock SIGINT.
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
         yield
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
 
 
-def _give(child: _Child, seed: int) -> None:
-    child.seed, child.since = seed, float("inf")
-    child.pipe.send(seed)
+def _give(worker: _Child, seed: int) -> None:
+    worker.seed = seed
+    worker.since = float("inf")
+    worker.pipe.send(seed)
 
 
-def _poll_result(child: _Child, limit: float) -> Any:
-    """Return the child's result or a `Crash`, or None if the child is still busy."""
+def _poll_result(worker: _Child, timeout_s: float) -> Any:
+    """Return the worker's result or a `Crash`, or None if the worker is still busy."""
     try:
-        if child.pipe.poll():
-            result = child.pipe.recv()
+        if worker.pipe.poll():
+            result = worker.pipe.recv()
             if result != _BEGUN:
                 return result
-            child.since = time.perf_counter()
+            worker.since = time.perf_counter()
     except (EOFError, OSError):
-        child.process.join()
-        child.pipe.close()
-        return Crash(child.seed, f"its process ended with status {child.process.exitcode}")
-    if time.perf_counter() - child.since > limit:
-        child.process.kill()
-        child.process.join()
-        child.pipe.close()
-        return Crash(child.seed, f"timed out after {limit:g} real seconds")
+        worker.process.join()
+        worker.pipe.close()
+        return Crash(worker.seed, f"its process ended with status {worker.process.exitcode}")
+    if time.perf_counter() - worker.since > timeout_s:
+        worker.process.kill()
+        worker.process.join()
+        worker.pipe.close()
+        return Crash(worker.seed, f"timed out after {timeout_s:g} real seconds")
     return None
 
 
-def _worker_main(pipe: Connection, work: Work, begin: Callable[[], object]) -> None:
+def _worker_main(pipe: Connection, run_seed: Work, initializer: Callable[[], object]) -> None:
     # The parent stops its children itself.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    begin()
+    initializer()
     gc.freeze()  # Exclude module objects from the two collections in each run.
     while True:
         try:
@@ -148,7 +153,7 @@ def _worker_main(pipe: Connection, work: Work, begin: Callable[[], object]) -> N
             return
         pipe.send(_BEGUN)
         try:
-            result = work(seed)
+            result = run_seed(seed)
         except Exception:
             result = Crash(seed, traceback.format_exc())
         pipe.send(result)

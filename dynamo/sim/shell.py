@@ -32,9 +32,7 @@ from dynamo.sim.world.world import World
 BUCKET = "b"
 """The bucket that all `Cluster` methods use."""
 PATIENCE_S = 15.0
-"""Request timeout."""
 START_S = 10.0
-"""Timeout for cluster startup."""
 
 
 @attrs.frozen
@@ -84,8 +82,8 @@ class Cluster:
         self._make_bucket()
 
     def __repr__(self) -> str:
-        running = self.world.running()
-        states = [f"{n} {'up' if n in running else 'down'}" for n in self.world.names]
+        running_nodes = self.world.running()
+        states = [f"{n} {'up' if n in running_nodes else 'down'}" for n in self.world.names]
         return f"<Cluster after {self.time:.1f} s: {', '.join(states)}>"
 
     @property
@@ -113,14 +111,14 @@ class Cluster:
 
     def get(self, key: str, *, at: str = "", **options: Any) -> Found:
         """Return all siblings of a key, and their context. The arguments are those of `put`."""
-        answer = self._ask(at, self._on(b"GET", key, options), (200, 300, 404))
-        siblings = [answer.body] if answer.status == 200 else []
-        if answer.status == 300:
+        response = self._ask(at, self._on(b"GET", key, options), (200, 300, 404))
+        siblings = [response.body] if response.status == 200 else []
+        if response.status == 300:
             # Status 300 only lists the siblings, so get each of them.
-            for version in msgspec.json.decode(answer.body)["versions"]:
+            for version in msgspec.json.decode(response.body)["versions"]:
                 request = self._on(b"GET", key, {**options, "version": version["id"]})
                 siblings.append(self._ask(at, request, (200,)).body)
-        return Found(siblings, answer.context, answer.header(b"x-dynamo-replicas"))
+        return Found(siblings, response.context, response.header(b"x-dynamo-replicas"))
 
     def ask(self, path: str, *, at: str = "", method: str = "GET") -> Any:
         """Request a path such as `/v1/cluster`, and return the decoded JSON."""
@@ -137,8 +135,8 @@ class Cluster:
     def stop(self, name: str) -> None:
         """Stop a node gracefully, as with SIGTERM, waiting up to 60 virtual seconds."""
         stops = [self.world.stop(member) for member in self._members(name, running=True)]
-        end = self.world.schedule.now + 60
-        self.world.schedule.run_while(lambda: not all(stop.called for stop in stops), end)
+        deadline = self.world.schedule.now + 60
+        self.world.schedule.run_while(lambda: not all(stop.called for stop in stops), deadline)
 
     def start(self, name: str) -> None:
         """Restart a node with its existing data."""
@@ -193,22 +191,22 @@ class Cluster:
         return [n for n in names if running in (None, world.hosts[n].node is not None)]
 
     def _paths(self, names: Iterable[str]) -> list[Any]:
-        ip = {name: host.machine.ip for name, host in self.world.hosts.items()}
-        some = [ip[n] for name in names for n in self._members(name)]
-        every = list(ip.values())
+        ip_by_name = {name: host.machine.ip for name, host in self.world.hosts.items()}
+        selected_ips = [ip_by_name[n] for name in names for n in self._members(name)]
+        all_ips = list(ip_by_name.values())
         # If every node was selected, use the links between the selected nodes.
-        others = [address for address in every if address not in some] or every
-        return self.world.network.paths_both_ways(some, others)
+        other_ips = [address for address in all_ips if address not in selected_ips] or all_ips
+        return self.world.network.paths_both_ways(selected_ips, other_ips)
 
     def _make_bucket(self) -> None:
         # Nodes reject requests until they have discovered each other.
-        end = self.world.schedule.now + START_S
+        deadline = self.world.schedule.now + START_S
         while True:
             try:
                 self._ask("", requests.put_bucket(BUCKET, BucketProperties()), (200, 201))
                 return
             except RequestFailed:
-                if self.world.schedule.now > end:
+                if self.world.schedule.now > deadline:
                     raise
                 self.run(0.5)
 
@@ -219,17 +217,19 @@ class Cluster:
         headers = [(b"X-Dynamo-Context", context.encode())] if context else []
         return requests.on_object(method, BUCKET, key, parameters, headers, body)
 
-    def _ask(self, at: str, request: bytes, wanted: Iterable[int] = range(200, 300)) -> Response:
-        name = at or next(iter(self.world.running()), self.world.names[0])
+    def _ask(
+        self, coordinator: str, request: bytes, expected_statuses: Iterable[int] = range(200, 300)
+    ) -> Response:
+        name = coordinator or next(iter(self.world.running()), self.world.names[0])
         if name not in self.world.hosts:
             raise RequestFailed(f"There is no node {name}, only {', '.join(self.world.names)}")
-        asked = self._client.ask(self.world.address(name), request, seconds=PATIENCE_S)
-        answer = self.world.schedule.wait(asked)
-        if answer.failed:
-            raise RequestFailed(f"{name} did not answer: {answer.failed}")
-        if answer.status not in wanted:
-            raise RequestFailed(f"{name} answered {answer.status}: {answer.body.decode()}")
-        return answer
+        pending_response = self._client.ask(self.world.address(name), request, seconds=PATIENCE_S)
+        response = self.world.schedule.wait(pending_response)
+        if response.failed:
+            raise RequestFailed(f"{name} did not answer: {response.failed}")
+        if response.status not in expected_statuses:
+            raise RequestFailed(f"{name} answered {response.status}: {response.body.decode()}")
+        return response
 
 
 if __name__ == "__main__":

@@ -32,15 +32,15 @@ class Spent(Exception):
 class Shrinker:
     def __init__(
         self,
-        fails: Callable[[Plan], bool],
+        still_fails: Callable[[Plan], bool],
         *,
         runs_max: int,
         expired: Callable[[], bool] = lambda: False,
         told: Callable[[Plan], object] = lambda plan: None,
     ) -> None:
-        """`fails(plan)` runs a plan and returns whether it fails. It is called at most `runs_max`
-        times, and not after `expired()` is true. `told(plan)` is called with each smaller plan."""
-        self._fails = fails
+        """`still_fails(plan)` runs a plan. It is called at most `runs_max` times, and not after
+        `is_expired()` is true. `on_progress(plan)` is called with each smaller plan."""
+        self._fails = still_fails
         self._runs_max = runs_max
         self._expired = expired
         self._told = told
@@ -51,15 +51,19 @@ class Shrinker:
     def shrink(self, plan: Plan) -> Plan:
         """Return the smallest failing plan that was found. `plan` itself must fail."""
         self.best = plan
-        steps = (partial(self._fewer, "faults"), partial(self._fewer, "operations"), self._shorter)
+        reducers = (
+            partial(self._fewer, "faults"),
+            partial(self._fewer, "operations"),
+            self._shorter,
+        )
         try:
             while True:
-                before = self.best
-                for less in steps:
-                    for smaller in less(self.best):
-                        self.best = smaller
-                        self._told(smaller)
-                if self.best == before:
+                previous_plan = self.best
+                for reducer in reducers:
+                    for smaller_plan in reducer(self.best):
+                        self.best = smaller_plan
+                        self._told(smaller_plan)
+                if self.best == previous_plan:
                     break
         except Spent:
             pass
@@ -72,40 +76,47 @@ class Shrinker:
         return self._fails(plan)
 
     def _fewer(self, field: str, plan: Plan) -> Iterator[Plan]:
-        def with_these(some: Sequence[Any]) -> Plan:
-            changes: dict[str, Any] = {field: tuple(some)}
+        def with_events(events: Sequence[Any]) -> Plan:
+            changes: dict[str, Any] = {field: tuple(events)}
             return attrs.evolve(plan, **changes)
 
-        return map(with_these, subsets(getattr(plan, field), lambda s: self._try(with_these(s))))
+        return map(
+            with_events,
+            subsets(getattr(plan, field), lambda subset: self._try(with_events(subset))),
+        )
 
     def _shorter(self, plan: Plan) -> Iterator[Plan]:
         for number in range(len(plan.faults)):
             while plan.faults[number].seconds / 2 >= BRIEF_S:
                 fault = plan.faults[number]
-                shorter = attrs.evolve(fault, seconds=round(fault.seconds / 2, 3))
-                faults = (*plan.faults[:number], shorter, *plan.faults[number + 1 :])
-                smaller = attrs.evolve(plan, faults=faults)
-                if not self._try(smaller):
+                shorter_fault = attrs.evolve(fault, seconds=round(fault.seconds / 2, 3))
+                faults = (*plan.faults[:number], shorter_fault, *plan.faults[number + 1 :])
+                smaller_plan = attrs.evolve(plan, faults=faults)
+                if not self._try(smaller_plan):
                     break
-                plan = smaller
+                plan = smaller_plan
                 yield plan
-        ends = [fault.at + fault.seconds for fault in plan.faults]
-        last = max([*ends, *(operation.at for operation in plan.operations)], default=0.0)
-        cut = attrs.evolve(plan, seconds=round(last + TAIL_S, 3))
-        if cut.seconds < plan.seconds and self._try(cut):
-            yield cut
+        end_times = [fault.at + fault.seconds for fault in plan.faults]
+        last_event_at = max(
+            [*end_times, *(operation.at for operation in plan.operations)], default=0.0
+        )
+        truncated_plan = attrs.evolve(plan, seconds=round(last_event_at + TAIL_S, 3))
+        if truncated_plan.seconds < plan.seconds and self._try(truncated_plan):
+            yield truncated_plan
 
 
-def subsets(items: Sequence[T], fails: Callable[[Sequence[T]], bool]) -> Iterator[Sequence[T]]:
+def subsets(
+    items: Sequence[T], still_fails: Callable[[Sequence[T]], bool]
+) -> Iterator[Sequence[T]]:
     """Yield shrinking subsets of `items` that still fail (ddmin). The last one is 1-minimal."""
     items = list(items)
     parts = 1
     while items:
         size = -(-len(items) // parts)
         for start in range(0, len(items), size):
-            rest = items[:start] + items[start + size :]
-            if fails(rest):
-                items = rest
+            complement = items[:start] + items[start + size :]
+            if still_fails(complement):
+                items = complement
                 parts = max(parts - 1, 1)
                 yield items
                 break
@@ -128,21 +139,21 @@ def in_words(plan: Plan) -> list[str]:
     """Format a plan as a chronological list of lines."""
     lines = [(fault.at, _fault(fault)) for fault in plan.faults]
     lines += [(operation.at, _operation(operation)) for operation in plan.operations]
-    head = f"seed {plan.seed}: {plan.size} nodes, {plan.clients} clients, {plan.seconds:g} s"
-    return [head, *(f"{at:8.3f} {text}" for at, text in sorted(lines, key=lambda line: line[0]))]
+    heading = f"seed {plan.seed}: {plan.size} nodes, {plan.clients} clients, {plan.seconds:g} s"
+    return [heading, *(f"{at:8.3f} {text}" for at, text in sorted(lines, key=lambda line: line[0]))]
 
 
 def _fault(fault: PlannedFault) -> str:
-    lasting = f" for {fault.seconds:g} s" if fault.seconds else ""
-    return f"{fault.kind} {', '.join(fault.targets)} {fault.amount:g}{lasting}"
+    duration = f" for {fault.seconds:g} s" if fault.seconds else ""
+    return f"{fault.kind} {', '.join(fault.targets)} {fault.amount:g}{duration}"
 
 
 def _operation(operation: Operation) -> str:
-    more = [f"{operation.size} B"] if operation.size else []
-    more += ["with context"] if operation.seen else []
-    more += [f"{name}={value}" for name, value in operation.options.items()]
-    more += [f"times out after {operation.patience:g} s"] if operation.patience else []
-    more += [f"retries at {operation.again}"] if operation.again else []
-    where = f"{operation.bucket}/{operation.key}" if operation.key else operation.bucket
-    text = f"c{operation.client + 1} {operation.kind} {where} at {operation.entry}"
-    return f"{text} ({', '.join(more)})" if more else text
+    details = [f"{operation.size} B"] if operation.size else []
+    details += ["with context"] if operation.seen else []
+    details += [f"{name}={value}" for name, value in operation.options.items()]
+    details += [f"times out after {operation.patience:g} s"] if operation.patience else []
+    details += [f"retries at {operation.again}"] if operation.again else []
+    target = f"{operation.bucket}/{operation.key}" if operation.key else operation.bucket
+    summary = f"c{operation.client + 1} {operation.kind} {target} at {operation.entry}"
+    return f"{summary} ({', '.join(details)})" if details else summary

@@ -59,8 +59,8 @@ class Child(ProcessProtocol):
 
     def spawn(self, reactor: Any, handles: Iterable[int]) -> None:
         """Spawn the worker with these inherited descriptors. It then waits for `Start`."""
-        code = os.path.dirname(os.path.dirname(os.path.abspath(dynamo.__file__)))
-        path = sys.path if code in sys.path else [code, *sys.path]
+        package_root = os.path.dirname(os.path.dirname(os.path.abspath(dynamo.__file__)))
+        path = sys.path if package_root in sys.path else [package_root, *sys.path]
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, path))}
         environment.pop("NOTIFY_SOCKET", None)
         # Omitting column information from bytecode saves memory in each worker.
@@ -89,8 +89,8 @@ class Child(ProcessProtocol):
     @property
     def has_lanes(self) -> bool:
         """True if the process has been assigned listening sockets."""
-        order = self._orders.get(supervisor_messages.Listen)
-        return isinstance(order, supervisor_messages.Listen) and bool(order.lanes)
+        command = self._orders.get(supervisor_messages.Listen)
+        return isinstance(command, supervisor_messages.Listen) and bool(command.lanes)
 
     @property
     def is_ready(self) -> bool:
@@ -102,16 +102,16 @@ class Child(ProcessProtocol):
         """True once the process was told to start."""
         return supervisor_messages.Start in self._orders
 
-    def has_order(self, order: supervisor_messages.Order) -> bool:
+    def has_order(self, command: supervisor_messages.Order) -> bool:
         """Return True if this is the last command of its type that was sent."""
-        return self._orders.get(type(order)) == order
+        return self._orders.get(type(command)) == command
 
-    def order(self, order: supervisor_messages.Order) -> None:
+    def order(self, command: supervisor_messages.Order) -> None:
         """Send a command, unless it repeats the last one of its type."""
-        if self._takes_orders and not (self.has_order(order) or self.end):
-            self._orders[type(order)] = order
+        if self._takes_orders and not (self.has_order(command) or self.end):
+            self._orders[type(command)] = command
             self._process.writeToChild(
-                supervisor_messages.ORDERS, supervisor_codec.frame(supervisor_codec.encode(order))
+                supervisor_messages.ORDERS, supervisor_codec.frame(supervisor_codec.encode(command))
             )
 
     def signal(self, number: signal.Signals) -> None:
@@ -146,8 +146,8 @@ class Child(ProcessProtocol):
 
     def processEnded(self, reason: Failure) -> None:
         self.relay.feed(self.index, b"\n")
-        ended: Any = reason.value
-        self.end = f"with status {ended.exitCode}"
-        if ended.signal:
-            self.end = f"by signal {ended.signal} ({signal.strsignal(ended.signal)})"
+        exit_status: Any = reason.value
+        self.end = f"with status {exit_status.exitCode}"
+        if exit_status.signal:
+            self.end = f"by signal {exit_status.signal} ({signal.strsignal(exit_status.signal)})"
         self.on_change(self)

@@ -63,17 +63,19 @@ def delete(folder: Path) -> Path | None:
     """
     mark_handed_over(folder)
     damaged_stores = list_matching(folder / "store", f"{DAMAGED}*")
-    aside = [store for store in damaged_stores if exists(store / LOST_FILES)]
-    aside += filter(has_entries, [folder / "chunks" / name for name in (UNCLAIMED, QUARANTINE)])
-    kept = _make_kept(folder) if aside else None
-    for path in aside:
-        assert kept is not None
-        (kept / path.parent.name).mkdir(exist_ok=True)
-        shutil.move(path, kept / path.parent.name)
+    quarantined_paths = [store for store in damaged_stores if exists(store / LOST_FILES)]
+    quarantined_paths += filter(
+        has_entries, [folder / "chunks" / name for name in (UNCLAIMED, QUARANTINE)]
+    )
+    preserved_dir = _make_kept(folder) if quarantined_paths else None
+    for path in quarantined_paths:
+        assert preserved_dir is not None
+        (preserved_dir / path.parent.name).mkdir(exist_ok=True)
+        shutil.move(path, preserved_dir / path.parent.name)
     for path in (folder / part for part in _PARTS):
         if is_dir(path):
-            for inner in path.iterdir():
-                shutil.rmtree(inner) if is_dir(inner) else inner.unlink()
+            for child in path.iterdir():
+                shutil.rmtree(child) if is_dir(child) else child.unlink()
             with suppress(OSError):  # It may be a symlink or a mount point.
                 path.rmdir()
         else:
@@ -82,19 +84,19 @@ def delete(folder: Path) -> Path | None:
     (folder / HANDED_OVER).unlink()
     with suppress(OSError):
         folder.rmdir()
-    return kept
+    return preserved_dir
 
 
 def _make_kept(folder: Path) -> Path:
-    kept = next(path for n in count(1) if not exists(path := folder / f"{KEPT}-{n}"))
-    kept.mkdir()
-    return kept
+    preserved_dir = next(path for n in count(1) if not exists(path := folder / f"{KEPT}-{n}"))
+    preserved_dir.mkdir()
+    return preserved_dir
 
 
 def set_aside(folder: Path) -> Path:
     """Move a removed member's data into a new subdirectory, and return that path."""
-    kept = _make_kept(folder)
+    preserved_dir = _make_kept(folder)
     for part in _PARTS:
         with suppress(FileNotFoundError):
-            (folder / part).rename(kept / part)
-    return kept
+            (folder / part).rename(preserved_dir / part)
+    return preserved_dir

@@ -30,39 +30,39 @@ OTHER_PARTS = "other_parts"
 def maintain_marker(config: Config, view: Membership, buckets: BucketTable, in_thread: Run) -> None:
     """Write this process's marker file, and update it when the ring or a bucket changes."""
 
-    def current() -> tuple[Layout, bool]:
+    def read_state() -> tuple[Layout, bool]:
         return view.layout, 1 in buckets.copy_counts(config.replication.n)
 
-    noted = current()
-    writing = Lock()
+    written_state = read_state()
+    write_lock = Lock()
 
-    def note() -> None:
-        nonlocal noted
-        if current() != noted:
-            noted = current()
-            writing.run(in_thread, partial(write_marker, config, *noted))
+    def update_marker() -> None:
+        nonlocal written_state
+        if read_state() != written_state:
+            written_state = read_state()
+            write_lock.run(in_thread, partial(write_marker, config, *written_state))
 
-    def note_bucket(bucket: Bucket) -> None:
-        if not bucket.is_entry and (noted[1] or bucket.properties.n == 1):
-            note()
+    def on_bucket_changed(bucket: Bucket) -> None:
+        if not bucket.is_entry and (written_state[1] or bucket.properties.n == 1):
+            update_marker()
 
-    view.watch_ring(note)
-    buckets.watchers.append(note_bucket)
-    write_marker(config, *noted)
+    view.watch_ring(update_marker)
+    buckets.watchers.append(on_bucket_changed)
+    write_marker(config, *written_state)
 
 
 def write_marker(config: Config, layout: Layout, has_single_copies: bool = False) -> None:
     """List the other processes in the marker file, or delete it if other hosts have replicas."""
     node = config.node
-    everyone = [member.name for member in layout.members]
-    names = [name for name in everyone if host_of(name) == node.host]
-    is_part = node.name in names and (has_single_copies or names == everyone)
-    others = [name for name in names if is_part and name != node.name]
+    ring_names = [member.name for member in layout.members]
+    host_names = [name for name in ring_names if host_of(name) == node.host]
+    has_only_replicas = node.name in host_names and (has_single_copies or host_names == ring_names)
+    other_names = [name for name in host_names if has_only_replicas and name != node.name]
     with suppress(OSError):  # The self-check reports a disk that cannot be written.
-        if not others:
+        if not other_names:
             (node.data_dir / OTHER_PARTS).unlink(missing_ok=True)
-        elif others != _read_marker(node.data_dir):
-            replace_file(node.data_dir / OTHER_PARTS, "\n".join([*others, ""]).encode())
+        elif other_names != _read_marker(node.data_dir):
+            replace_file(node.data_dir / OTHER_PARTS, "\n".join([*other_names, ""]).encode())
 
 
 def is_missed_by_others(config: Config, host_directory: Path | None = None) -> bool:
@@ -70,8 +70,8 @@ def is_missed_by_others(config: Config, host_directory: Path | None = None) -> b
     node = config.node
     if node.process and _read_marker(node.data_dir) != []:
         return True
-    first = host_directory or (node.data_dir.parent if node.process else node.data_dir)
-    markers = (_read_marker(member_directory(first, index)) for index in range(PROCESSES_MAX))
+    primary_dir = host_directory or (node.data_dir.parent if node.process else node.data_dir)
+    markers = (_read_marker(member_directory(primary_dir, index)) for index in range(PROCESSES_MAX))
     return any(names is None or node.name in names for names in markers)
 
 

@@ -80,14 +80,14 @@ class HostProblems:
 
     async def refresh(self, *, is_local: bool = False) -> None:
         """Fetch the other processes' problems and, unless `is_local`, survey cluster redundancy."""
-        surveying = [] if is_local else [self.check.redundancy.refresh()]
-        await all_results([self._ask_processes(), *surveying])
+        surveys = [] if is_local else [self.check.redundancy.refresh()]
+        await all_results([self._ask_processes(), *surveys])
 
     async def _ask_processes(self) -> None:
         self._asked_at = self.processes.clock.seconds()
-        answers = await self.processes.ask_others("problems")
+        responses = await self.processes.ask_others("problems")
         self._peer_problems = {
-            n: msgspec.json.decode(a, type=list[Found]) for n, a in answers.items()
+            name: msgspec.json.decode(body, type=list[Found]) for name, body in responses.items()
         }
 
     def latest(self) -> list[Found]:
@@ -104,9 +104,9 @@ class HostProblems:
             )
         if not self._peer_problems:
             return self.check.problems()
-        found = {**self._peer_problems, self.processes.me: self.check.problems()}
-        merged = merge_problems(found[name] for name in sorted(found, key=index_of))
-        return sorted(merged, key=lambda each: urgency(each[0]))
+        by_process = {**self._peer_problems, self.processes.me: self.check.problems()}
+        merged = merge_problems(by_process[name] for name in sorted(by_process, key=index_of))
+        return sorted(merged, key=lambda timed_problem: urgency(timed_problem[0]))
 
     def partitions(self) -> Partitions:
         """Return the numbers of healthy, degraded and unavailable partitions."""
@@ -116,8 +116,12 @@ class HostProblems:
         return self.check.redundancy.tolerance()
 
     async def _encode_local_problems(self, _: str) -> bytes:
-        own = [each for each in self.check.problems() if is_unknown_to_others(each[0])]
-        return msgspec.json.encode(own)
+        local_problems = [
+            timed_problem
+            for timed_problem in self.check.problems()
+            if is_unknown_to_others(timed_problem[0])
+        ]
+        return msgspec.json.encode(local_problems)
 
 
 def is_unknown_to_others(problem: Problem) -> bool:
@@ -128,10 +132,10 @@ def is_unknown_to_others(problem: Problem) -> bool:
 def merge_problems(by_process: Iterable[Iterable[Found]]) -> list[Found]:
     """Deduplicate problems across processes, keeping the first message and earliest start time."""
     merged: dict[tuple[str, ...], Found] = {}
-    for found in by_process:
-        for problem, since in found:
-            own = (problem.says, problem.means) if problem.code in OF_ONE_PROCESS else ()
-            key = (problem.code, problem.about, *own)
-            first, began = merged.get(key, (problem, since))
-            merged[key] = first, min(began, since)
+    for problems in by_process:
+        for problem, since in problems:
+            wording = (problem.says, problem.means) if problem.code in OF_ONE_PROCESS else ()
+            key = (problem.code, problem.about, *wording)
+            first_problem, first_since = merged.get(key, (problem, since))
+            merged[key] = first_problem, min(first_since, since)
     return list(merged.values())

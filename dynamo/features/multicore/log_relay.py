@@ -48,30 +48,30 @@ class LogRelay:
 
     def feed(self, index: int, data: bytes) -> None:
         """Buffer a worker's output, and log each complete line."""
-        *lines, rest = (self._unfinished.pop(index, b"") + data).split(b"\n")
-        if len(rest) > LINE_BYTES_MAX:
-            lines.append(rest)
+        *lines, partial_line = (self._unfinished.pop(index, b"") + data).split(b"\n")
+        if len(partial_line) > LINE_BYTES_MAX:
+            lines.append(partial_line)
         else:
-            self._unfinished[index] = rest
+            self._unfinished[index] = partial_line
         for line in filter(None, lines):
             event = self._read(line)
             level = event["log_level"]
             if level >= LogLevel.error or (
                 level >= self.least and not self._is_repeated(index, event)
             ):
-                form = "[process {process}] {log_message}"
-                self._publish({**event, "log_format": form, "process": index + 1})
+                log_format = "[process {process}] {log_message}"
+                self._publish({**event, "log_format": log_format, "process": index + 1})
 
     def _read(self, line: bytes) -> dict[str, Any]:
         try:
-            parsed = json.loads(line)
+            record = json.loads(line)
             event = {
-                **parsed.get("fields", {}),
-                "log_time": datetime.fromisoformat(parsed["time"]).timestamp(),
-                "log_level": LogLevel.lookupByName(parsed["level"]),
-                "log_namespace": parsed["logger"],
-                "log_message": parsed["message"],
-                "commands": parsed.get("commands", ()),
+                **record.get("fields", {}),
+                "log_time": datetime.fromisoformat(record["time"]).timestamp(),
+                "log_level": LogLevel.lookupByName(record["level"]),
+                "log_namespace": record["logger"],
+                "log_message": record["message"],
+                "commands": record.get("commands", ()),
             }
         except (ValueError, KeyError, AttributeError):
             # Raw output from Python or a library, for example just before a crash.
@@ -81,8 +81,8 @@ class LogRelay:
                 "log_namespace": "stderr",
                 "log_message": line.decode(errors="backslashreplace"),
             }
-        if "traceback" in parsed:
-            event["log_failure"] = _Traceback(parsed["traceback"])
+        if "traceback" in record:
+            event["log_failure"] = _Traceback(record["traceback"])
         return event
 
     def _is_repeated(self, index: int, event: dict[str, Any]) -> bool:
@@ -90,8 +90,8 @@ class LogRelay:
         # Ignore the cause, such as the reporting peer, which differs between processes.
         message = without_measures(event["log_message"].removesuffix(str(event.get("cause", ""))))
         now = event["log_time"]
-        first, at = self._recent.get(message, (index, now))
-        if first != index and abs(now - at) < REPEATED_S:
+        first_index, logged_at = self._recent.get(message, (index, now))
+        if first_index != index and abs(now - logged_at) < REPEATED_S:
             return True
         self._recent[message] = index, now
         return False

@@ -124,27 +124,27 @@ class Member:
 
     def childDataReceived(self, name: str, data: bytes) -> None:
         """Decode and execute supervisor commands. Called by `ProcessReader`."""
-        for order in self._link.feed(data):
-            self.obey(order)
+        for command in self._link.feed(data):
+            self.obey(command)
 
     def childConnectionLost(self, name: str, reason: object) -> None:
         """Do nothing: the OS terminates this process when the supervisor exits."""
 
-    def obey(self, order: supervisor_messages.Order) -> None:
+    def obey(self, command: supervisor_messages.Order) -> None:
         """Execute a supervisor command."""
-        if isinstance(order, supervisor_messages.LogFault):
-            logging.record_relay_error(order.why)
-        elif isinstance(order, supervisor_messages.RollCall):
+        if isinstance(command, supervisor_messages.LogFault):
+            logging.record_relay_error(command.why)
+        elif isinstance(command, supervisor_messages.RollCall):
             self._link.report(supervisor_messages.Present())
-        elif isinstance(order, supervisor_messages.Stop):
+        elif isinstance(command, supervisor_messages.Stop):
             self._may_stop.callback(None)
-        elif isinstance(order, supervisor_messages.DiskNews):
-            self._node.kernel.env.disks.listed = order.listed
+        elif isinstance(command, supervisor_messages.DiskNews):
+            self._node.kernel.env.disks.listed = command.listed
             self._steer_requests()
-        elif isinstance(order, supervisor_messages.Retire):
+        elif isinstance(command, supervisor_messages.Retire):
             self._retire()
-        elif isinstance(order, supervisor_messages.Listen):
-            self._listen(order.lanes)
+        elif isinstance(command, supervisor_messages.Listen):
+            self._listen(command.lanes)
 
     def _listen(self, lanes: tuple[int, ...]) -> None:
         if self._is_stopping or self._is_retiring:
@@ -177,23 +177,23 @@ class Member:
     def _report_now(self) -> None:
         self._report_status(self._node.self_check.why_not_ready())
 
-    def _report_status(self, why: Problem | None) -> None:
-        if (delay_s := self._send_status(why)) is not None:
+    def _report_status(self, problem: Problem | None) -> None:
+        if (delay_s := self._send_status(problem)) is not None:
             self._timer.wake(delay_s)
 
-    def _send_status(self, why: Problem | None) -> float | None:
+    def _send_status(self, problem: Problem | None) -> float | None:
         """Report to the supervisor. Return the delay until the next poll, or None if ready."""
         node = self._node
-        if why is None and self._receiver is None:
+        if problem is None and self._receiver is None:
             self._start_forwarding()
         port = self._config.listen.cluster.port
         layout = node.kernel.storage.layout_store.layout
         is_open = node.client_ports.is_open
         in_ring = self._find_in_ring(layout)
         disks = self._find_disks(layout)
-        self._link.report(supervisor_messages.ProcessStatus(why, is_open, port, in_ring, disks))
-        self._pause_s = POLL_S if why is None else min(self._pause_s * 1.05, POLL_MAX_S)
-        return None if why is None else self._pause_s
+        self._link.report(supervisor_messages.ProcessStatus(problem, is_open, port, in_ring, disks))
+        self._pause_s = POLL_S if problem is None else min(self._pause_s * 1.05, POLL_MAX_S)
+        return None if problem is None else self._pause_s
 
     def _start_forwarding(self) -> None:
         """Start forwarding requests to and from the other processes of this host."""
@@ -220,21 +220,23 @@ class Member:
         return frozenset(index_of(name) for name in names if host_of(name) == host)
 
     def _find_disks(self, layout: Layout) -> tuple[HostDisk, ...]:
-        own = on_host((*layout.second_members, *layout.members), self._config.node.host)
-        disks = [HostDisk(index_of(member.name), member.size, member.place) for member in own]
+        host_members = on_host((*layout.second_members, *layout.members), self._config.node.host)
+        disks = [
+            HostDisk(index_of(member.name), member.size, member.place) for member in host_members
+        ]
         has_disks = any(disk.size for disk in disks)
         return tuple(disk for disk in disks if disk.size or (disk.index and has_disks))
 
     def _report_left(self, layout: Layout, records: RecordReader, *, has_handed_over: bool) -> None:
         # After a cancelled join nobody has verified that the old owners still have these files.
-        is_spare = records.is_empty() and not records.hints.has_any()
+        is_empty = records.is_empty() and not records.hints.has_any()
         # Set-aside files are never handed over.
-        may_delete = (has_handed_over or is_spare) and not set_aside.has_rows(records.engine.view())
-        left = supervisor_messages.Left(may_delete, 0 in self._find_in_ring(layout))
-        if left.has_handed_over and left.is_host_in_ring and self._config.node.process:
+        may_delete = (has_handed_over or is_empty) and not set_aside.has_rows(records.engine.view())
+        report = supervisor_messages.Left(may_delete, 0 in self._find_in_ring(layout))
+        if report.has_handed_over and report.is_host_in_ring and self._config.node.process:
             with suppress(OSError):  # The marker matters only if the host is killed meanwhile.
                 mark_handed_over(self._config.node.data_dir)
-        self._link.report(left)
+        self._link.report(report)
 
     def leave(self) -> None:
         """Exit the process, because its member has left the ring."""
@@ -266,8 +268,8 @@ class Member:
         self._link.report(supervisor_messages.Closed())
         # The requests of the other processes may need this member's data until they are finished.
         await self._node.finish_clients()
-        until = self._reactor.seconds() + self._config.limits.shutdown_grace
-        while self._receiver and self._receiver.is_busy and self._reactor.seconds() < until:
+        deadline = self._reactor.seconds() + self._config.limits.shutdown_grace
+        while self._receiver and self._receiver.is_busy and self._reactor.seconds() < deadline:
             await deferLater(self._reactor, POLL_S)
         self._link.report(supervisor_messages.Finished())
         await self._may_stop

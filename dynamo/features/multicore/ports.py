@@ -39,17 +39,17 @@ class Lanes:
         self._sockets.append(_claim(address))
         handles = self.handles[address] = []
         for _ in range(self.count):
-            self._sockets.append(made := _socket(address))
-            made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-            made.bind(address)
-            made.setblocking(False)
-            handles.append(made.fileno())
+            self._sockets.append(sock := _socket(address))
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            sock.bind(address)
+            sock.setblocking(False)
+            handles.append(sock.fileno())
 
     def shut(self) -> None:
         """Refuse connections until a worker listens again, even if a hung one holds the sockets."""
-        for each in self._sockets:
-            if each.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
-                each.shutdown(socket.SHUT_RD)
+        for sock in self._sockets:
+            if sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
+                sock.shutdown(socket.SHUT_RD)
 
     def close(self) -> None:
         self.shut()
@@ -97,23 +97,23 @@ def listen_on_lanes(
     backlog: int,
 ) -> LanePorts:
     """Accept connections on the inherited sockets numbered `lanes`. Raises `CannotListenError`."""
-    made = LanePorts()
+    lane_ports = LanePorts()
     try:
         for lane in lanes:
             with socket.socket(fileno=socket.dup(handles[address][lane])) as listener:
                 listener.listen(backlog)
-                made.ports.append(
+                lane_ports.ports.append(
                     reactor.adoptStreamPort(listener.fileno(), listener.family, factory)
                 )
     except OSError as error:
         raise CannotListenError(*address, error) from None
-    return made
+    return lane_ports
 
 
 def _socket(address: tuple[str, int]) -> socket.socket:
-    made = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET)
-    made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    return made
+    sock = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    return sock
 
 
 def with_free_port(host: Config, index: int) -> Config:
@@ -121,8 +121,8 @@ def with_free_port(host: Config, index: int) -> Config:
 
     The primary process always uses the configured port. No two members try the same port.
     """
-    for spare in range(SPARE_PORTS + 1) if index else ():
-        config = member_config(host, index, index + spare * PROCESSES_MAX)
+    for attempt in range(SPARE_PORTS + 1) if index else ():
+        config = member_config(host, index, index + attempt * PROCESSES_MAX)
         # A seed that has not started yet will need its port.
         if config.advertise.cluster not in host.cluster.seeds and is_free(config.listen.cluster):
             return config

@@ -29,7 +29,8 @@ OF_CLUSTER = (b"dynamo_bucket_", b"dynamo_redundancy_")
 TIMEOUT_S = 1.5
 """Timeout for requests to the other processes of this host."""
 
-ORDER_TRIES, ORDER_PAUSE_S = 3, 0.25
+ORDER_TRIES = 3
+ORDER_PAUSE_S = 0.25
 """Attempts and retry delay for a command. Stale gossip can briefly mark a process as dead, which
 fails requests to it."""
 
@@ -57,26 +58,28 @@ class OwnProcesses(HostProcesses):
         return await self._ask(self._others().values(), topic, argument)
 
     async def ask_all(self, topic: str, argument: str = "") -> dict[str, bytes]:
-        own = await super().ask_all(topic, argument)
-        return _in_order(own | await self.ask_others(topic, argument))
+        local_response = await super().ask_all(topic, argument)
+        return _in_order(local_response | await self.ask_others(topic, argument))
 
     async def order_all(self, topic: str, argument: str) -> tuple[dict[str, bytes], set[str]]:
-        asked = self._others()
-        answers = await self.ask_all(topic, argument)
+        recipients = self._others()
+        responses = await self.ask_all(topic, argument)
         for _ in range(ORDER_TRIES - 1):
-            if asked.keys() <= answers.keys():
+            if recipients.keys() <= responses.keys():
                 break
             await deferLater(self.clock, ORDER_PAUSE_S)
-            asked |= self._others()
-            unresponsive = [other for name, other in asked.items() if name not in answers]
-            answers |= await self._ask(unresponsive, topic, argument)
-        return _in_order(answers), asked.keys() - answers.keys()
+            recipients |= self._others()
+            unresponsive = [peer for name, peer in recipients.items() if name not in responses]
+            responses |= await self._ask(unresponsive, topic, argument)
+        return _in_order(responses), recipients.keys() - responses.keys()
 
     async def ask_oldest_process(self, topic: str, argument: str = "") -> bytes:
-        others = self._others()
-        eldest = min((self.me, *others), key=lambda name: (self._started(name), index_of(name)))
-        answers = await self._ask([others[eldest]] if eldest in others else (), topic, argument)
-        return answers.get(eldest) or await self.topics[topic](argument)
+        peers = self._others()
+        oldest_name = min((self.me, *peers), key=lambda name: (self._started(name), index_of(name)))
+        responses = await self._ask(
+            [peers[oldest_name]] if oldest_name in peers else (), topic, argument
+        )
+        return responses.get(oldest_name) or await self.topics[topic](argument)
 
     async def metrics_page(self) -> bytes:
         names = (self.me, *self._view.layout.names())
@@ -86,26 +89,30 @@ class OwnProcesses(HostProcesses):
 
     def _others(self) -> dict[str, Replica]:
         """Return the other processes that are up."""
-        known = self._view.peers.by_name.items()
+        peers = self._view.peers.by_name.items()
         host = host_of(self.me)
-        return {n: k.replica for n, k in known if host_of(n) == host and k.health.is_asked}
+        return {
+            name: peer.replica
+            for name, peer in peers
+            if host_of(name) == host and peer.health.is_asked
+        }
 
     def _started(self, name: str) -> float:
         info = self._identity.info(name) if name == self.me else self._view.peers.by_name[name].info
         return inf if info is None else info.started
 
-    async def _ask(self, others: Iterable[Replica], topic: str, argument: str) -> dict[str, bytes]:
-        calls = {other.name: other.call(HostQuestion(topic, argument)) for other in others}
+    async def _ask(self, peers: Iterable[Replica], topic: str, argument: str) -> dict[str, bytes]:
+        calls = {peer.name: peer.call(HostQuestion(topic, argument)) for peer in peers}
         replies, _ = await gather_replies(self.clock, calls, TIMEOUT_S)
         return {name: reply.body for name, reply in replies.items()}
 
 
-def _in_order(answers: dict[str, bytes]) -> dict[str, bytes]:
-    return {name: answers[name] for name in sorted(answers, key=index_of)}
+def _in_order(responses: dict[str, bytes]) -> dict[str, bytes]:
+    return {name: responses[name] for name in sorted(responses, key=index_of)}
 
 
-def join_pages(pages: Mapping[str, bytes], me: str) -> bytes:
-    """Merge the processes' Prometheus pages, taking cluster-wide metrics from `me`.
+def join_pages(pages: Mapping[str, bytes], local_name: str) -> bytes:
+    """Merge the processes' Prometheus pages, taking cluster-wide metrics from `local_name`.
 
     Other samples get a `process` label. Summing them would hide counter resets from Prometheus.
     """
@@ -114,11 +121,13 @@ def join_pages(pages: Mapping[str, bytes], me: str) -> bytes:
         label = b'process="%d"' % (index_of(member) + 1)
         # A line break in the value of a label is escaped, so this only splits between metrics.
         for family in (b"\n" + page.rstrip(b"\n")).split(b"\n# HELP ")[1:]:
-            about, kind, *samples = family.split(b"\n")
-            lines = families.setdefault(about.partition(b" ")[0], [b"# HELP " + about, kind])
-            if not about.startswith(OF_CLUSTER):
+            help_line, type_line, *samples = family.split(b"\n")
+            lines = families.setdefault(
+                help_line.partition(b" ")[0], [b"# HELP " + help_line, type_line]
+            )
+            if not help_line.startswith(OF_CLUSTER):
                 lines += (_add_label(sample, label) for sample in samples)
-            elif member == me:
+            elif member == local_name:
                 lines += samples
     return b"".join(b"\n".join(lines) + b"\n" for lines in families.values())
 

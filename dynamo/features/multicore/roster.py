@@ -88,7 +88,7 @@ class Roster:
             if status is not None and not status.ring_disks:
                 self._surplus |= status.in_ring - self.required
 
-    def note_refusal(self, index: int, why: str) -> None:
+    def note_refusal(self, index: int, reason: str) -> None:
         """Record why a process cannot start."""
 
     def on_emptied(self, index: int) -> None:

@@ -88,7 +88,7 @@ class HostSupervisor(Service):
         self._timers: dict[int | str, IDelayedCall] = {}
         self.on_started: Callable[[], object] = lambda: None
         """Called when all processes have started, and the ports are open."""
-        self.on_refused: Callable[[str], object] = lambda why: None
+        self.on_refused: Callable[[str], object] = lambda reason: None
         """Called with the reason if startup fails and the host must be stopped."""
         self.on_left: Callable[[], object] = lambda: None
         """Called when the host has permanently left the ring and can be stopped."""
@@ -129,8 +129,8 @@ class HostSupervisor(Service):
 
     def _entries(self) -> list[Child]:
         """Return the running processes that may accept client connections."""
-        entries = self._roster.entries()
-        return [c for i, c in sorted(self._children.items()) if i in entries and c.is_serving]
+        indexes = self._roster.entries()
+        return [c for i, c in sorted(self._children.items()) if i in indexes and c.is_serving]
 
     def _begin(self, index: int) -> None:
         """Start a process, or resume the interrupted deletion of its directory."""
@@ -138,7 +138,7 @@ class HostSupervisor(Service):
             self._spawn(index)
             return
 
-        def checked(is_handed_over: bool) -> None:
+        def on_checked(is_handed_over: bool) -> None:
             if not self.running:
                 return
             if index not in self._roster.wanted() or self._roster.directory(index) != folder:
@@ -151,7 +151,7 @@ class HostSupervisor(Service):
 
         folder = self._roster.directory(index)
         self._held.add(index)
-        self._in_thread(partial(directories.is_handed_over, folder)).addCallback(checked)
+        self._in_thread(partial(directories.is_handed_over, folder)).addCallback(on_checked)
 
     def _release(self, index: int) -> None:
         self._held.discard(index)
@@ -186,30 +186,30 @@ class HostSupervisor(Service):
             self._end_if_stopped()
             return
         self._roster.observe(self._children)
-        first = self._children.get(0)
-        wanted = self._roster.wanted()
+        primary = self._children.get(0)
+        desired_indexes = self._roster.wanted()
         disks = self._roster.disks()
         # Other workers must not touch the data directory until the primary has validated it.
-        is_checked = self._has_started or (first is not None and first.status is not None)
+        is_checked = self._has_started or (primary is not None and primary.status is not None)
         for child in children:
             index = child.index
-            if index not in wanted and (child.is_finished or not child.has_begun):
+            if index not in desired_indexes and (child.is_finished or not child.has_begun):
                 child.signal(signal.SIGKILL)  # Its disk is gone, so it has nothing to close.
-            elif index not in wanted:
+            elif index not in desired_indexes:
                 child.order(supervisor_messages.Retire())
             elif child.has_begun:
                 child.order(supervisor_messages.DiskNews(disks))
-            elif is_checked or child is first:
-                own = self._roster.own_disk(index)
+            elif is_checked or child is primary:
+                own_disk = self._roster.own_disk(index)
                 is_private = logging.is_private()
                 lanes = tuple(self._lanes.handles.items())
                 child.order(
                     supervisor_messages.Start(
-                        self._host, index, is_private, self._token, disks, own, lanes
+                        self._host, index, is_private, self._token, disks, own_disk, lanes
                     )
                 )
         self._share_clients()
-        for index in sorted(wanted):
+        for index in sorted(desired_indexes):
             if self.running and index not in self._children and index not in self._held:
                 self._begin(index)
         self._check_started()
@@ -217,22 +217,27 @@ class HostSupervisor(Service):
     def _share_clients(self) -> None:
         """Distribute the listening sockets among ready workers. If none is ready, one serves
         errors."""
-        entries = self._entries()
+        workers = self._entries()
         if not self._is_startup_wait_over:
-            if entries and "together" not in self._timers:
+            if workers and "together" not in self._timers:
                 self._later("together", STARTUP_WAIT_S, self._end_startup_wait)
-            if sum(child.is_ready for child in entries) < len(self._roster.entries()):
+            if sum(child.is_ready for child in workers) < len(self._roster.entries()):
                 return
             self._is_startup_wait_over = True
-        listening = [child for child in entries if child.has_lanes]
-        ready = [child for child in entries if child.is_ready]
-        spare = self._roster.spare_entries()
-        wanted = [c for c in ready if c.index not in spare] or ready or listening or entries[:1]
-        for position, child in enumerate(wanted):
-            lanes = range(position, self._lanes.count, len(wanted))
+        listeners = [child for child in workers if child.has_lanes]
+        ready_workers = [child for child in workers if child.is_ready]
+        standby_indexes = self._roster.spare_entries()
+        acceptors = (
+            [c for c in ready_workers if c.index not in standby_indexes]
+            or ready_workers
+            or listeners
+            or workers[:1]
+        )
+        for position, child in enumerate(acceptors):
+            lanes = range(position, self._lanes.count, len(acceptors))
             child.order(supervisor_messages.Listen(tuple(lanes)))
-        for child in self._children.values() if wanted else ():
-            if child.has_lanes and child not in wanted:
+        for child in self._children.values() if acceptors else ():
+            if child.has_lanes and child not in acceptors:
                 child.order(supervisor_messages.Listen(()))
 
     def _end_startup_wait(self) -> None:
@@ -240,9 +245,9 @@ class HostSupervisor(Service):
         self._reconcile()
 
     def _check_started(self) -> None:
-        entries = self._entries()
-        statuses = [child.status for child in entries if child.status is not None]
-        if self._has_started or not self._roster.required <= {child.index for child in entries}:
+        workers = self._entries()
+        statuses = [child.status for child in workers if child.status is not None]
+        if self._has_started or not self._roster.required <= {child.index for child in workers}:
             return
         if any(status.is_listening for status in statuses):
             self._has_started = True
@@ -264,7 +269,7 @@ class HostSupervisor(Service):
 
     def _ended(self, child: Child) -> None:
         index = child.index
-        process = self._roster.describe(child.index)
+        process_name = self._roster.describe(child.index)
         if index not in self._roster.wanted():
             return  # The disk was removed. Another may be mounted there, so delete nothing.
         self._held.add(index)
@@ -276,17 +281,17 @@ class HostSupervisor(Service):
             return
         if self._reactor.seconds() - self._began[index] > STABLE_S:
             self._ends.pop(index, None)
-        ends = self._ends[index] = self._ends.get(index, 0) + 1
-        if child.refusal or ends >= START_ATTEMPTS:
-            why = child.refusal or f"{process} exited {child.end}."
+        exit_count = self._ends[index] = self._ends.get(index, 0) + 1
+        if child.refusal or exit_count >= START_ATTEMPTS:
+            reason = child.refusal or f"{process_name} exited {child.end}."
             if not self._has_started and self._roster.is_vital(index):
-                self._refuse(why)
+                self._refuse(reason)
                 return
-            self._roster.note_refusal(index, why)
-        pause_s = backoff(ends - 2, *RESTART_BACKOFF_S) if ends > 1 else 0.0
+            self._roster.note_refusal(index, reason)
+        pause_s = backoff(exit_count - 2, *RESTART_BACKOFF_S) if exit_count > 1 else 0.0
         log.error(
             "{process} {what} Restarting {when}.",
-            process=process,
+            process=process_name,
             what=f"cannot start: {child.refusal}" if child.refusal else f"exited {child.end}.",
             when=f"in {pause_s:g} s" if pause_s else "now",
         )
@@ -297,36 +302,36 @@ class HostSupervisor(Service):
         folder = self._roster.directory(index)
         is_needed = index in self._roster.required
 
-        def cleared(kept: object) -> None:
-            if kept is None:
-                text = "Process {number} has handed over its data, and {folder} is {what}."
-                what = "deleted" if self._roster.own_disk(index) is None else "emptied"
-                log.info(text, number=index + 1, folder=folder, what=what)
+        def on_cleared(preserved_dir: object) -> None:
+            if preserved_dir is None:
+                message = "Process {number} has handed over its data, and {folder} is {what}."
+                outcome = "deleted" if self._roster.own_disk(index) is None else "emptied"
+                log.info(message, number=index + 1, folder=folder, what=outcome)
             else:
                 log.warn(
                     "The member of process {number} is no longer in the ring. Its data is kept "
                     "in {folder}, where `dynamo disk salvage` can read it. Delete that directory "
                     "once you have verified that no files are missing.",
                     number=index + 1,
-                    folder=kept,
+                    folder=preserved_dir,
                 )
             self._roster.on_emptied(index)
             self._release(index)
 
-        def failed(failure: Failure) -> None:
-            why = f"{folder} cannot be emptied ({failure.getErrorMessage()})."
+        def on_failed(failure: Failure) -> None:
+            reason = f"{folder} cannot be emptied ({failure.getErrorMessage()})."
             if is_needed and not self._has_started:
-                self._refuse(why)
+                self._refuse(reason)
             else:
-                self._roster.note_refusal(index, why)
-                log.error("{why} This is retried when the node restarts.", why=why)
+                self._roster.note_refusal(index, reason)
+                log.error("{why} This is retried when the node restarts.", why=reason)
 
         clear = directories.delete if has_handed_over else directories.set_aside
-        self._in_thread(partial(clear, folder)).addCallbacks(cleared, failed)
+        self._in_thread(partial(clear, folder)).addCallbacks(on_cleared, on_failed)
 
-    def _refuse(self, why: str) -> None:
+    def _refuse(self, reason: str) -> None:
         self.running = False
-        self.on_refused(f"{self._node.name} cannot start: {why}")
+        self.on_refused(f"{self._node.name} cannot start: {reason}")
 
     async def _send_heartbeats(self) -> float:
         self._heartbeats += 1
@@ -349,10 +354,12 @@ class HostSupervisor(Service):
     def _kill_if_hung(self, child: Child) -> None:
         """Kill a hung worker. Per-disk workers time out sooner if another can take their
         clients."""
-        seconds = child.missed_heartbeats * HEARTBEAT_S
-        if seconds == Roster.patience_s or (seconds == self._roster.patience_s and self._entries()):
-            text = "{process} has hung for {seconds:g} s, so it is killed."
-            log.error(text, process=self._roster.describe(child.index), seconds=seconds)
+        stalled_s = child.missed_heartbeats * HEARTBEAT_S
+        if stalled_s == Roster.patience_s or (
+            stalled_s == self._roster.patience_s and self._entries()
+        ):
+            message = "{process} has hung for {seconds:g} s, so it is killed."
+            log.error(message, process=self._roster.describe(child.index), seconds=stalled_s)
             child.signal(signal.SIGKILL)
 
     def _kill_all(self) -> None:

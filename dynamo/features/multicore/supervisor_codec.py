@@ -23,7 +23,7 @@ from dynamo.features.multicore.supervisor_messages import CannotStart, Order, Re
 VERSION = 1
 
 _LENGTH = struct.Struct("!I")
-_TYPES = {kind.__name__: kind for kind in get_args(Order | Report)}
+_TYPES = {message_type.__name__: message_type for message_type in get_args(Order | Report)}
 
 
 class IncompatibleMessage(Exception):
@@ -50,7 +50,11 @@ def _to_json(value: Any) -> object:
     if isinstance(value, msgspec.Struct):
         defaults = {field.name: field.default for field in msgspec.structs.fields(value)}
         fields = msgspec.structs.asdict(value)
-        return {name: each for name, each in fields.items() if each != defaults[name]}
+        return {
+            name: field_value
+            for name, field_value in fields.items()
+            if field_value != defaults[name]
+        }
     return attrs.asdict(value, recurse=False)
 
 
@@ -62,12 +66,12 @@ def decode(data: bytes) -> Any:
     return build_message(content["type"], content["fields"])
 
 
-def build_message(kind: str, fields: Mapping[str, object]) -> Any:
+def build_message(type_name: str, fields: Mapping[str, object]) -> Any:
     """Validate plain fields, and return them as `decode` does."""
-    if kind not in _TYPES:
+    if type_name not in _TYPES:
         return None
     try:
-        return msgspec.convert(fields, _TYPES[kind], dec_hook=lambda _, path: Path(path))
+        return msgspec.convert(fields, _TYPES[type_name], dec_hook=lambda _, path: Path(path))
     except msgspec.ValidationError as error:
         raise IncompatibleMessage(error) from None
 

@@ -37,7 +37,7 @@ class SupervisorLink:
             while unsent:
                 unsent = unsent[os.write(REPORTS, unsent) :]
 
-    def refuse_start(self, why: str) -> NoReturn:
+    def refuse_start(self, reason: str) -> NoReturn:
         """Report a startup failure, and exit."""
-        self.report(CannotStart(why))
+        self.report(CannotStart(reason))
         os._exit(1)

@@ -17,7 +17,9 @@ from dynamo.config.first_start import Preparation
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.ops.problems.rules.snapshot import Problem
 
-ORDERS, LOG, REPORTS = 0, 2, 3
+ORDERS = 0
+LOG = 2
+REPORTS = 3
 """The pipes' file descriptors in the worker."""
 
 

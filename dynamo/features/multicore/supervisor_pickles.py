@@ -65,10 +65,10 @@ class _FieldUnpickler(pickle.Unpickler):
 def decode(data: bytes) -> Any:
     """Return an old supervisor's command. Newer settings get their defaults."""
     fields = _FieldUnpickler(io.BytesIO(data)).load()
-    kind = type(fields).__name__
-    if kind == "Start":
+    type_name = type(fields).__name__
+    if type_name == "Start":
         fields["lanes"] = list(fields["lanes"].items())
-    return build_message(kind, fields)
+    return build_message(type_name, fields)
 
 
 def encode(report: Report) -> bytes:

@@ -60,13 +60,13 @@ class DiagnosisRun:
         for bucket in BUCKETS:
             self._fill(bucket)
         world.run_for(10)  # Writes reach all owners, and erasure coding frees the replicas.
-        spare = self._get("/v1/redundancy")["tolerance"]["availability"]
+        availability = self._get("/v1/redundancy")["tolerance"]["availability"]
         for _ in range(FAULTS_PER_RUN):
             is_one_failure = self._inject_fault()
             world.run_for(SETTLE_S)
-            is_tolerated = is_one_failure and spare > 0
-            spare = self._compare()
-            if is_tolerated and spare < 0:
+            is_tolerated = is_one_failure and availability > 0
+            availability = self._compare()
+            if is_tolerated and availability < 0:
                 raise ScenarioFailure("Requests fail after a failure that was said to be harmless.")
         self._follow_reliefs()
 
@@ -75,25 +75,27 @@ class DiagnosisRun:
         path = f"/v1/buckets/{bucket}"
         n = rng.choice((3, 5) if self._is_usual else (1, 2, 3, 4, 5))
         quorums = ("quorum",) if self._is_usual else ("quorum", 1, n)
-        kind = rng.choice(("siblings", "latest", "versioned", "coded" if n > 2 else "latest"))
+        bucket_type = rng.choice(
+            ("siblings", "latest", "versioned", "coded" if n > 2 else "latest")
+        )
         self._properties[bucket] = {
             "n": n,
             "r": rng.choice(quorums),
             "w": rng.choice(quorums),
             "quorum": rng.choice(("strict", "strict", "sloppy")),
-            "conflicts": "siblings" if kind == "siblings" else "latest",
+            "conflicts": "siblings" if bucket_type == "siblings" else "latest",
         }
         self._configure(path, self._properties[bucket])
-        if kind == "versioned":
+        if bucket_type == "versioned":
             self._configure(f"{path}/settings", {"versioning": "on"})
-        if kind == "coded":
+        if bucket_type == "coded":
             code = rng.choice(("2+1", "2+2", "3+2"))
             self._configure(f"{path}/code", {"code": code, "after_s": 0, "force": True})
-        size = 3 * CHUNK_BYTES if kind == "coded" else 9
+        size = 3 * CHUNK_BYTES if bucket_type == "coded" else 9
         files = self._files[bucket] = {key: rng.randbytes(size) for key in self._keys(bucket, "r")}
         for key, body in files.items():
             self._require(self._ask("PUT", f"{path}/objects/{key}", body))
-        if kind == "coded":
+        if bucket_type == "coded":
             self._until(lambda: self._get(f"{path}/code")["coded_bytes"] == size * PARTITIONS)
 
     def _keys(self, bucket: str, prefix: str) -> list[str]:
@@ -111,18 +113,23 @@ class DiagnosisRun:
         """Inject a fault. Return True if it only makes one host unreachable."""
         world = self.world
         rng = self.rng
-        running = world.running()
-        victim = rng.choice([name for name in running if name != self._entry])
-        host = [name for name in running if host_of(name) == host_of(victim)]
+        running_nodes = world.running()
+        victim = rng.choice([name for name in running_nodes if name != self._entry])
+        victim_members = [name for name in running_nodes if host_of(name) == host_of(victim)]
         event = rng.choice(("crash", "crash", "crash", "partition", "empty disk", "join"))
         if event == "join" and self._newcomer not in world.absent:
             event = "crash"
-        if event == "empty disk" and any(each["n"] == 1 for each in self._properties.values()):
+        if event == "empty disk" and any(
+            properties["n"] == 1 for properties in self._properties.values()
+        ):
             event = "crash"  # No node would know of the lost files.
         self.events.append(event)
         if event == "partition":
-            rest = [name for name in world.names if name not in host]
-            sides = ([world.hosts[name].machine.ip for name in side] for side in (host, rest))
+            other_members = [name for name in world.names if name not in victim_members]
+            sides = (
+                [world.hosts[name].machine.ip for name in side]
+                for side in (victim_members, other_members)
+            )
             for path in world.network.paths_both_ways(*sides):
                 path.cut = True
         elif event == "join":  # It stays in progress if a member is down.
@@ -133,54 +140,69 @@ class DiagnosisRun:
         if event == "empty disk":
             world.hosts[victim].drive.wipe()
             world.start(victim)
-        return event in ("crash", "partition") and len(hosts_of(running)) > 1
+        return event in ("crash", "partition") and len(hosts_of(running_nodes)) > 1
 
     def _compare(self) -> int:
         """Compare the diagnosis with requests, and return its availability."""
         report = self._get("/v1/redundancy")
         checks = {"read": self._can_read, "list": self._can_list, "write": self._can_write}
-        failing = {kind: [b for b in BUCKETS if not works(b)] for kind, works in checks.items()}
-        spare = int(report["tolerance"]["availability"])
-        if failing != report["unavailable_buckets"] or any(failing.values()) != (spare < 0):
+        failures = {
+            operation: [bucket for bucket in BUCKETS if not check(bucket)]
+            for operation, check in checks.items()
+        }
+        availability = int(report["tolerance"]["availability"])
+        if failures != report["unavailable_buckets"] or any(failures.values()) != (
+            availability < 0
+        ):
             raise ScenarioFailure(
-                f"Requests fail in {failing}, but the diagnosis is {report}. "
+                f"Requests fail in {failures}, but the diagnosis is {report}. "
                 f"The buckets are {self._properties}."
             )
-        says = " ".join(f"{p['says']} {p['means']}" for p in self._get("/v1/problems")["problems"])
-        is_named = all(repr(bucket) in says for buckets in failing.values() for bucket in buckets)
-        if not is_named or (spare < 0 and re.search("still (available|succeed)", says)):
-            raise ScenarioFailure(f"Requests fail in {failing}, but the problems say: {says}")
-        self.events.append("requests fail" if spare < 0 else "requests succeed")
-        return spare
+        problem_text = " ".join(
+            f"{p['says']} {p['means']}" for p in self._get("/v1/problems")["problems"]
+        )
+        names_all_buckets = all(
+            repr(bucket) in problem_text for buckets in failures.values() for bucket in buckets
+        )
+        if not names_all_buckets or (
+            availability < 0 and re.search("still (available|succeed)", problem_text)
+        ):
+            raise ScenarioFailure(
+                f"Requests fail in {failures}, but the problems say: {problem_text}"
+            )
+        self.events.append("requests fail" if availability < 0 else "requests succeed")
+        return availability
 
     def _follow_reliefs(self) -> None:
-        remedies = (each for p in self._get("/v1/problems")["problems"] for each in p["do"])
+        remedies = (remedy for p in self._get("/v1/problems")["problems"] for remedy in p["do"])
         for text, command in [(remedy["text"], remedy["command"]) for remedy in remedies]:
             if text.startswith("To restore") and (relief := RELIEF.match(command)):
                 bucket, option, number = relief.groups()
                 self._properties[bucket][option] = int(number)
                 self._configure(f"/v1/buckets/{bucket}", self._properties[bucket])
                 checks = (self._can_read, self._can_list) if option == "r" else (self._can_write,)
-                if not all(works(bucket) for works in checks):
+                if not all(check(bucket) for check in checks):
                     raise ScenarioFailure(f"`{command}` does not help: {self._properties[bucket]}")
                 self.events.append(f"relief by {option}")
 
     def _can_read(self, bucket: str) -> bool:
         for key, body in self._files[bucket].items():
-            answer = self._ask("GET", f"/v1/buckets/{bucket}/objects/{key}")
-            if answer.failed or answer.body != body:
+            response = self._ask("GET", f"/v1/buckets/{bucket}/objects/{key}")
+            if response.failed or response.body != body:
                 return False
         return True
 
     def _can_list(self, bucket: str) -> bool:
-        answer = self._ask("GET", f"/v1/buckets/{bucket}/objects?prefix=r")
-        listed = msgspec.json.decode(answer.body)["objects"] if answer.status == 200 else ()
-        return {each["key"] for each in listed} == self._files[bucket].keys()
+        response = self._ask("GET", f"/v1/buckets/{bucket}/objects?prefix=r")
+        objects = msgspec.json.decode(response.body)["objects"] if response.status == 200 else ()
+        return {summary["key"] for summary in objects} == self._files[bucket].keys()
 
     def _can_write(self, bucket: str) -> bool:
         keys = self._keys(bucket, f"w{len(self.events)}-")
-        answers = (self._ask("PUT", f"/v1/buckets/{bucket}/objects/{key}", b"new") for key in keys)
-        return all(answer.status in (200, 201) for answer in answers)
+        responses = (
+            self._ask("PUT", f"/v1/buckets/{bucket}/objects/{key}", b"new") for key in keys
+        )
+        return all(response.status in (200, 201) for response in responses)
 
     def _configure(self, path: str, settings: object) -> None:
         self._require(self._ask("PUT", path, msgspec.json.encode(settings)))
@@ -195,10 +217,10 @@ class DiagnosisRun:
             self._client.ask(address, request, seconds=15, ending="close")
         )
 
-    def _require(self, answer: Response) -> Response:
-        if answer.failed or answer.status >= 300:
-            raise ScenarioFailure(f"A request has failed: {answer.failed or answer.body!r}")
-        return answer
+    def _require(self, response: Response) -> Response:
+        if response.failed or response.status >= 300:
+            raise ScenarioFailure(f"A request has failed: {response.failed or response.body!r}")
+        return response
 
     def _until(self, is_done: Callable[[], bool]) -> None:
         if not self.world.run_until(is_done, 1.0, PATIENCE_S):

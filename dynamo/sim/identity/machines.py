@@ -117,9 +117,9 @@ class Machines:
         tasks = [self.world.node(f"n{m}").background.tombstone_collector for m in machines]
         self.until(lambda: not any(task.pending() for task in tasks), "Tombstones were not purged")
 
-    def until(self, is_done: Callable[[], object], complaint: str) -> None:
+    def until(self, is_done: Callable[[], object], failure_message: str) -> None:
         if not self.world.run_until(is_done, 0.5, PATIENCE_S):
-            raise ScenarioFailure(f"{complaint} within {PATIENCE_S:g} s.")
+            raise ScenarioFailure(f"{failure_message} within {PATIENCE_S:g} s.")
 
     # Requests. A path is "BUCKET/KEY".
 
@@ -139,8 +139,8 @@ class Machines:
     def send(self, machine: int, request: bytes) -> Response:
         address = self.world.address(f"n{machine}")
         while True:  # Each attempt discards a keep-alive connection that a power cut has ended.
-            asked = self._client.ask(address, request, seconds=REQUEST_S, ending="close")
-            if not (response := self.world.schedule.wait(asked)).stale:
+            pending_response = self._client.ask(address, request, seconds=REQUEST_S, ending="close")
+            if not (response := self.world.schedule.wait(pending_response)).stale:
                 return response
 
     def _require(self, machine: int, request: bytes) -> None:

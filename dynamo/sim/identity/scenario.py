@@ -56,25 +56,27 @@ class IdentityRun:
 
     # Incidents. Each gets the machine of one member.
 
-    def _return_replaced(self, old: int) -> None:
+    def _return_replaced(self, old_machine: int) -> None:
         machines = self.machines
-        machines.kill(old)
-        new = self._move(old, self._find_spare())
-        machines.restore(new, None)
-        self._start(new)
+        machines.kill(old_machine)
+        new_machine = self._move(old_machine, self._find_spare())
+        machines.restore(new_machine, None)
+        self._start(new_machine)
         self._change_files()
-        stopped = self.rng.choice(([], [new], [new], self._members))
-        machines.kill(*stopped)
-        for machine in self._shuffle([old, *stopped]):
+        stopped_machines = self.rng.choice(([], [new_machine], [new_machine], self._members))
+        machines.kill(*stopped_machines)
+        for machine in self._shuffle([old_machine, *stopped_machines]):
             machines.start(machine)
             # Alone, the old directory cannot know that it was replaced.
             if any(map(machines.is_running, self._members)):
                 self._pause()
         machines.await_health(self._members)
         self._watch()
-        machines.until(lambda: not machines.is_serving(old), "The replaced node did not stop")
-        machines.kill(old)
-        if machines.start(old):
+        machines.until(
+            lambda: not machines.is_serving(old_machine), "The replaced node did not stop"
+        )
+        machines.kill(old_machine)
+        if machines.start(old_machine):
             raise ScenarioFailure("The replaced node has started again.")
 
     def _start_clone(self, original: int) -> None:
@@ -127,19 +129,22 @@ class IdentityRun:
         machines.form(NEIGHBOURS)
         machines.create_bucket(NEIGHBOURS[0], "foreign")
         machines.world.run_for(3.0)
-        theirs = self.rng.choice(NEIGHBOURS)
-        (staying,) = set(NEIGHBOURS) - {theirs}
-        own = machines.snapshot(machine)
-        self._move(machine, theirs)
-        machines.restore(theirs, own)
-        self._start(theirs)
+        reused_machine = self.rng.choice(NEIGHBOURS)
+        (foreign_machine,) = set(NEIGHBOURS) - {reused_machine}
+        snapshot = machines.snapshot(machine)
+        self._move(machine, reused_machine)
+        machines.restore(reused_machine, snapshot)
+        self._start(reused_machine)
         machines.world.run_for(self.rng.uniform(5, 25))
         self._watch()
-        if machines.view(staying).layout.lineage == machines.view(theirs).layout.lineage:
+        if (
+            machines.view(foreign_machine).layout.lineage
+            == machines.view(reused_machine).layout.lineage
+        ):
             raise ScenarioFailure("The two clusters have merged.")
         if any("foreign" in machines.world.node(f"n{m}").buckets.states for m in self._members):
             raise ScenarioFailure("A bucket of the other cluster has arrived.")
-        machines.kill(staying)
+        machines.kill(foreign_machine)
 
     def _move_all(self, _: int) -> None:
         machines = self.machines
@@ -156,7 +161,7 @@ class IdentityRun:
         machines = self.machines
         files = self._files
         self._files = {}
-        deleted = list(self._deleted)
+        deleted_paths = list(self._deleted)
         snapshots = {}
         for machine in self._shuffle(self._members):
             self._change_files()
@@ -169,7 +174,7 @@ class IdentityRun:
             machines.start(machine)
             self._pause()
         self._files = files
-        self._deleted = deleted
+        self._deleted = deleted_paths
 
     # Steps.
 
@@ -179,9 +184,9 @@ class IdentityRun:
     def _start(self, machine: int) -> None:
         self.machines.start(machine, self._name_of(machine), self._members)
 
-    def _move(self, old: int, new: int) -> int:
-        self._members[self._members.index(old)] = new
-        return new
+    def _move(self, old_machine: int, new_machine: int) -> int:
+        self._members[self._members.index(old_machine)] = new_machine
+        return new_machine
 
     def _find_spare(self) -> int:
         return self.rng.choice([m for m in range(1, NEIGHBOURS[0]) if m not in self._members])
@@ -205,8 +210,10 @@ class IdentityRun:
     def _watch(self) -> None:
         """Read deleted files through all running machines while the incident unfolds."""
         for _ in range(WATCHED_READS):
-            running = [m for m in range(1, MACHINES + 1) if self.machines.is_running(m)]
-            self._check_deleted(self.rng.choice(running), self.rng.choice(self._deleted or [""]))
+            running_machines = [m for m in range(1, MACHINES + 1) if self.machines.is_running(m)]
+            self._check_deleted(
+                self.rng.choice(running_machines), self.rng.choice(self._deleted or [""])
+            )
             self.machines.world.run_for(self.rng.expovariate(2.0))
 
     def _check_deleted(self, machine: int, path: str) -> None:

@@ -16,22 +16,26 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=20, help="the number of seeds")
     parser.add_argument("--start", type=int, default=1, help="the first seed")
     parser.add_argument("--seed", type=int, help="run only this seed, and show each step")
-    given = parser.parse_args()
+    options = parser.parse_args()
     node_logs.silence()
-    seeds = range(given.start, given.start + given.seeds) if given.seed is None else [given.seed]
-    failed = 0
-    happened = Counter[str]()
+    seeds = (
+        range(options.start, options.start + options.seeds)
+        if options.seed is None
+        else [options.seed]
+    )
+    failures = 0
+    event_counts = Counter[str]()
     for seed in seeds:
-        days = MirrorRun(seed, say=None if given.seed is None else print)
+        scenario = MirrorRun(seed, say=None if options.seed is None else print)
         try:
-            days.play()
-        except MirrorViolation as broken:
-            failed += 1
-            print(f"Seed {seed} ({days.setup}): {broken}", flush=True)
-        happened += days.happened
-    print(", ".join(f"{count} {what}" for what, count in sorted(happened.items())))
-    print(f"{failed} of {len(seeds)} seeds have failed.")
-    return int(failed > 0)
+            scenario.play()
+        except MirrorViolation as violation:
+            failures += 1
+            print(f"Seed {seed} ({scenario.setup}): {violation}", flush=True)
+        event_counts += scenario.happened
+    print(", ".join(f"{count} {event}" for event, count in sorted(event_counts.items())))
+    print(f"{failures} of {len(seeds)} seeds have failed.")
+    return int(failures > 0)
 
 
 if __name__ == "__main__":

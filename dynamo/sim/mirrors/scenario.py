@@ -22,7 +22,6 @@ from dynamo.sim.world.tally import Tally
 
 KEYS = "abcd"
 FAULTS = 3
-"""Number of faults per run."""
 
 SKEW_S = 0.2
 """Changes on different sites within this interval may be ordered either way."""
@@ -53,15 +52,17 @@ class Setup:
 
 
 class MirrorRun:
-    """The mirror simulation for one seed. `say` receives a line for each step."""
+    """The mirror simulation for one seed. `log_line` receives a line for each step."""
 
     def __init__(self, seed: int, say: Callable[[str], object] | None = None) -> None:
         self.rng = rng = Random(f"{seed}:mirrors")
         size = rng.choice((1, 1, 1, 3))
-        way = rng.choice(("offers", "labels") * 2 + ("both ways",))
+        mode = rng.choice(("offers", "labels") * 2 + ("both ways",))
         # S3 shows only one sibling, and rolling back several nodes may create more.
-        kinds = ("plain", "plain", "versions") + ("siblings",) * (size == 1 and way != "both ways")
-        self.setup = Setup(size, way, rng.choice(kinds))
+        bucket_types = ("plain", "plain", "versions") + ("siblings",) * (
+            size == 1 and mode != "both ways"
+        )
+        self.setup = Setup(size, mode, rng.choice(bucket_types))
         self.world = TwoClusters(seed, size)
         self.here = MirrorSite(self.world, self.world.names[:-1])
         self.there = MirrorSite(self.world, self.world.names[-1:])
@@ -87,33 +88,33 @@ class MirrorRun:
                 raise MirrorViolation(tally.violations[0].text)
 
     def _play(self) -> None:
-        here = self.here
-        there = self.there
+        primary = self.here
+        secondary = self.there
         rng = self.rng
         self._log_step(str(self.setup))
-        for site in (here, there):
+        for site in (primary, secondary):
             site.start()
             self._make_bucket(site)
         for source, target in self._mirrors():
             source.mirror_to(target)
         self._work()
-        self._take_snapshots(here)
-        self._take_snapshots(there)
-        rare = (self._empty, self._rebuild, self._restart, self._fail_over)
+        self._take_snapshots(primary)
+        self._take_snapshots(secondary)
+        rare_faults = (self._empty, self._rebuild, self._restart, self._fail_over)
         for _ in range(FAULTS):
             self._work()
             self._check()
-            rng.choice((self._roll_back,) * 3 + rare)()
+            rng.choice((self._roll_back,) * 3 + rare_faults)()
             if rng.random() < 0.3:
-                self._take_snapshots(here)
+                self._take_snapshots(primary)
         self._work()
         self.world.run_for(2)
         self._check()
         self._fetch()
         self._check()
 
-    def _log_step(self, text: str) -> None:
-        self._say(f"{self.world.elapsed():7.2f} {text}")
+    def _log_step(self, message: str) -> None:
+        self._say(f"{self.world.elapsed():7.2f} {message}")
 
     def _make_bucket(self, site: MirrorSite) -> None:
         if self.setup.bucket == "siblings" and site is self.here:
@@ -142,49 +143,51 @@ class MirrorRun:
         has_versions = self.setup.bucket == "versions"
         key = rng.choice(KEYS)
         roll = rng.random()
-        versions = [each for each in site.list_versions(key) if each[0] == key]
+        versions = [version for version in site.list_versions(key) if version[0] == key]
         self.happened["changes"] += 1
-        text = f"content {self.happened['changes']}"
+        content = f"content {self.happened['changes']}"
         path = f"/{BUCKET}/{key}"
         if has_versions and versions and roll < 0.2:
             _, version_id, etag = rng.choice(versions)
-            self._release(lambda owed: owed == etag)
+            self._release(lambda required_etag: required_etag == etag)
             method = "DELETE"
             path = f"{path}?versionId={version_id}"
         else:
             method = "DELETE" if roll > 0.8 else "PUT"
             if not has_versions:
-                self._release(lambda owed: self._is_replaced(owed, key, site, versions))
-        body = text.encode() if method == "PUT" else b""
-        answer = site.ask(method, path, body, at=rng.choice(site.names))
-        self._log_step(f"{site.names[0]}: {method} {path} {body.decode()}: {answer.status}")
+                self._release(
+                    lambda required_etag: self._is_replaced(required_etag, key, site, versions)
+                )
+        body = content.encode() if method == "PUT" else b""
+        response = site.ask(method, path, body, at=rng.choice(site.names))
+        self._log_step(f"{site.names[0]}: {method} {path} {body.decode()}: {response.status}")
         now = self.world.schedule.now
-        other = self.there if site is self.here else self.here
-        is_tie = now - self._changed.get((other, key), 0.0) < SKEW_S and not has_versions
+        other_site = self.there if site is self.here else self.here
+        is_tie = now - self._changed.get((other_site, key), 0.0) < SKEW_S and not has_versions
         self._changed[site, key] = now
-        if method == "PUT" and answer.status == 200 and not is_tie:
+        if method == "PUT" and response.status == 200 and not is_tie:
             self._must_survive[md5(body, usedforsecurity=False).hexdigest()] = (
                 key,
-                f"{site.url} {text}",
+                f"{site.url} {content}",
             )
 
     def _is_replaced(
-        self, etag: str, key: str, site: MirrorSite, had: list[tuple[str, str, str]]
+        self, etag: str, key: str, site: MirrorSite, versions: list[tuple[str, str, str]]
     ) -> bool:
         """Return True if a change to `key` on `site` supersedes the body with this ETag.
 
-        `had` lists the site's object versions.
+        `versions` lists the site's object versions.
         """
-        owed_key, text = self._must_survive[etag]
-        if owed_key != key or any(etag == each[2] for each in had):
-            return owed_key == key
+        required_key, description = self._must_survive[etag]
+        if required_key != key or any(etag == version[2] for version in versions):
+            return required_key == key
         # When clients also write to the target, the last write wins.
-        is_from_other = not text.startswith(site.url)
+        is_from_other = not description.startswith(site.url)
         return is_from_other and (site is self.there or self.setup.way == "both ways")
 
-    def _release(self, is_ended: Callable[[str], bool]) -> None:
+    def _release(self, is_exempt: Callable[[str], bool]) -> None:
         self._must_survive = {
-            etag: what for etag, what in self._must_survive.items() if not is_ended(etag)
+            etag: origin for etag, origin in self._must_survive.items() if not is_exempt(etag)
         }
 
     # Faults.
@@ -199,14 +202,14 @@ class MirrorRun:
             if len(site.names) > 1:
                 self._change(site)
 
-    def _lose(self, site: MirrorSite, what: str) -> None:
+    def _lose(self, site: MirrorSite, fault: str) -> None:
         """Kill a site that is about to lose its data, and exempt bodies that exist only there."""
-        self._log_step(f"{site.names[0]} is {what}")
-        self.happened[f"sites {what}"] += 1
+        self._log_step(f"{site.names[0]} is {fault}")
+        self.happened[f"sites {fault}"] += 1
         site.kill()
         self.world.run_for(self.rng.choice((0.2, 1.0, 3.0)))
-        left = (self.there if site is self.here else self.here).etags()
-        self._release(lambda etag: etag not in left)
+        surviving_etags = (self.there if site is self.here else self.here).etags()
+        self._release(lambda etag: etag not in surviving_etags)
 
     def _roll_back(self) -> None:
         site = self.rng.choice((self.here, self.here, self.here, self.there))
@@ -256,10 +259,10 @@ class MirrorRun:
 
     def _check(self) -> None:
         # List the source twice, since a mirror may move a body between the listings.
-        present = self.here.etags() | self.there.etags() | self.here.etags()
-        for etag, (key, text) in self._must_survive.items():
-            if etag not in present:
-                raise MirrorViolation(f"The file {key} from {text} is at neither site.")
+        etags = self.here.etags() | self.there.etags() | self.here.etags()
+        for etag, (key, description) in self._must_survive.items():
+            if etag not in etags:
+                raise MirrorViolation(f"The file {key} from {description} is at neither site.")
         for source, _ in self._mirrors():
             state = source.delivery()
             self._log_step(f"{source.names[0]}: {state['state']}, holds {state.get('held_keys')}")
@@ -275,16 +278,20 @@ class MirrorRun:
         for source in sources:
             self._log_step(f"{source.names[0]} fetches")
             source.ask_mirror("resume", {"decision": "fetch"})
-        found: list[object] = []
+        discrepancies: list[object] = []
 
         def has_caught_up() -> bool:
-            found[:] = [state for s in sources if (state := s.delivery())["state"] != "current"]
-            for source in () if found else sources:
+            discrepancies[:] = [
+                state for source in sources if (state := source.delivery())["state"] != "current"
+            ]
+            for source in () if discrepancies else sources:
                 differences = source.ask_mirror("verify", {"depth": "content"})["differences"]
-                found.extend(each for each in differences if each["difference"] != "extra")
-            return not found
+                discrepancies.extend(
+                    difference for difference in differences if difference["difference"] != "extra"
+                )
+            return not discrepancies
 
         try:
             self.here.until(has_caught_up, "The mirror does not catch up")
-        except MirrorViolation as broken:
-            raise MirrorViolation(f"{broken} {found}") from None
+        except MirrorViolation as violation:
+            raise MirrorViolation(f"{violation} {discrepancies}") from None

@@ -67,20 +67,20 @@ class MirrorSite:
         self.until(self._is_ready, "The nodes do not become ready")
 
     def _is_ready(self) -> bool:
-        asked = (self.ask("GET", "/readyz", at=name) for name in self.names)
-        is_whole = (
+        responses = (self.ask("GET", "/readyz", at=name) for name in self.names)
+        has_full_ring = (
             len(self.world.node(n).view.ring.members) == len(self.names) for n in self.names
         )
-        return all(answer.status == 200 for answer in asked) and all(is_whole)
+        return all(response.status == 200 for response in responses) and all(has_full_ring)
 
     def kill(self) -> None:
         for name in self.names:
             self.world.kill(name)
 
-    def until(self, is_done: Callable[[], bool], complaint: str) -> None:
+    def until(self, is_done: Callable[[], bool], failure_message: str) -> None:
         """Advance time until `is_done()`. Raise `MirrorViolation` on timeout."""
         if not self.world.run_until(is_done, 0.3, PATIENCE_S):
-            raise MirrorViolation(f"{complaint} within {PATIENCE_S:g} s.")
+            raise MirrorViolation(f"{failure_message} within {PATIENCE_S:g} s.")
 
     def ask(self, method: str, path: str, body: bytes = b"", *, at: str = "") -> Response:
         """Send a request, to the S3 API if its path begins with the bucket."""
@@ -88,48 +88,56 @@ class MirrorSite:
         headers = [(b"Content-Type", b"application/json")]
         request = request_bytes(method.encode(), path.encode(), headers, body)
         address = self.world.address(at or self.names[0], port)
-        answer = self.world.schedule.wait(self._client.ask(address, request, seconds=PATIENCE_S))
-        return self.ask(method, path, body, at=at) if answer.stale else answer
+        response = self.world.schedule.wait(self._client.ask(address, request, seconds=PATIENCE_S))
+        return self.ask(method, path, body, at=at) if response.stale else response
 
     def insist(self, method: str, path: str, body: bytes = b"") -> Response:
         """Retry a request until it succeeds or returns 404."""
-        end = self.world.schedule.now + PATIENCE_S
-        while not (200 <= (answer := self.ask(method, path, body)).status < 300):
-            if answer.status == 404:
+        deadline = self.world.schedule.now + PATIENCE_S
+        while not (200 <= (response := self.ask(method, path, body)).status < 300):
+            if response.status == 404:
                 break
-            if self.world.schedule.now > end:
+            if self.world.schedule.now > deadline:
                 raise MirrorViolation(
-                    f"{method} {path} fails: {answer.failed or answer.body.decode()}"
+                    f"{method} {path} fails: {response.failed or response.body.decode()}"
                 )
             self.world.run_for(0.3)
-        return answer
+        return response
 
     def call(self, method: str, path: str, body: object = None) -> Any:
         """Send a JSON request with retries, and return the decoded response."""
-        sent = b"" if body is None else msgspec.json.encode(body)
-        return msgspec.json.decode(self.insist(method, path, sent).body)
+        content = b"" if body is None else msgspec.json.encode(body)
+        return msgspec.json.decode(self.insist(method, path, content).body)
 
     def list_versions(self, prefix: str = "") -> list[tuple[str, str, str]]:
         """Return the key, the id and the ETag of all versions. Delete markers have no ETag."""
-        answer = self.insist("GET", f"/{BUCKET}?versions&prefix={quote(prefix)}")
-        entries = (e for e in read_tree(answer.body) if e.tag in ("Version", "DeleteMarker"))
+        response = self.insist("GET", f"/{BUCKET}?versions&prefix={quote(prefix)}")
+        entries = (
+            element
+            for element in read_tree(response.body)
+            if element.tag in ("Version", "DeleteMarker")
+        )
         return [
-            (e.findtext("Key", ""), e.findtext("VersionId", ""), e.findtext("ETag", "").strip('"'))
-            for e in entries
+            (
+                element.findtext("Key", ""),
+                element.findtext("VersionId", ""),
+                element.findtext("ETag", "").strip('"'),
+            )
+            for element in entries
         ]
 
     def etags(self) -> set[str]:
         return {etag for _, _, etag in self.list_versions()}
 
-    def mirror_to(self, other: MirrorSite) -> None:
+    def mirror_to(self, target: MirrorSite) -> None:
         """Configure mirroring of the bucket to the other site. Idempotent."""
-        self.call("PUT", "/v1/remotes/other", {"url": other.url})
+        self.call("PUT", "/v1/remotes/other", {"url": target.url})
         self.call("POST", f"/v1/buckets/{BUCKET}/mirrors", {"remote": "other"})
 
-    def ask_mirror(self, verb: str, body: object) -> Any:
+    def ask_mirror(self, action: str, body: object) -> Any:
         """Run the mirror action `resume` or `verify`, and return the response."""
         (mirror,) = self.call("GET", "/v1/mirrors")["mirrors"]
-        return self.call("POST", f"/v1/buckets/{BUCKET}/mirrors/{mirror['id']}/{verb}", body)
+        return self.call("POST", f"/v1/buckets/{BUCKET}/mirrors/{mirror['id']}/{action}", body)
 
     def delivery(self) -> Any:
         """Return the mirror's replication status."""

@@ -50,8 +50,10 @@ class Checks:
 
     def is_dispensable(self, member: str) -> bool:
         """Return True if all files would survive the loss of a member's drive."""
-        rest = self.truth.intact(name for name in self._cluster.members() if name != member)
-        return all(is_recoverable(file, rest) for file in self._files.having("stored", "damaged"))
+        other_drives = self.truth.intact(name for name in self._cluster.members() if name != member)
+        return all(
+            is_recoverable(file, other_drives) for file in self._files.having("stored", "damaged")
+        )
 
     def exempt_corrupted(self) -> None:
         """Exempt the files that an injected bit flip has just made unrecoverable.
@@ -72,24 +74,30 @@ class Checks:
         host = self._cluster.pick_host()
         if (node := world.hosts[host].node) is None:
             return False
-        before = self.truth.apparent(world.running())
-        began = world.elapsed()
-        hosts = len(node.view.ring.hosts)
+        drives_before = self.truth.apparent(world.running())
+        started_at = world.elapsed()
+        host_count = len(node.view.ring.hosts)
         if not (report := self._cluster.read(host, "/v1/redundancy?partitions=true")):
             return False
-        after = self.truth.apparent(world.running())
+        drives_after = self.truth.apparent(world.running())
         ring = node.view.ring
-        ids = {bucket.name: bucket_id for bucket_id, bucket in node.buckets.by_id.items()}
+        bucket_ids = {bucket.name: bucket_id for bucket_id, bucket in node.buckets.by_id.items()}
         for file in self._files.having("stored", "damaged"):
-            if file.stored_at > began - REPLICATION_S or file.bucket.name not in ids:
+            if file.stored_at > started_at - REPLICATION_S or file.bucket.name not in bucket_ids:
                 continue
-            grade = report["by_partition"][ring.partition(ids[file.bucket.name], file.key.encode())]
-            spare = grade["spare"]
+            grade = report["by_partition"][
+                ring.partition(bucket_ids[file.bucket.name], file.key.encode())
+            ]
+            tolerance = grade["spare"]
             if grade["state"] == "healthy":  # Unforced erasure coding is as durable as N replicas.
-                spare = max(spare, min(file.bucket.n, hosts, len(ring.hosts)) - 1)
-            if spare >= 0 and not any(can_survive(file, each, spare) for each in (before, after)):
-                message = f"{host} reports {grade}, but {file} does not survive {spare} failures."
-                self.require("I27", f"{message} {describe(file, after)}")
+                tolerance = max(tolerance, min(file.bucket.n, host_count, len(ring.hosts)) - 1)
+            if tolerance >= 0 and not any(
+                can_survive(file, drives, tolerance) for drives in (drives_before, drives_after)
+            ):
+                message = (
+                    f"{host} reports {grade}, but {file} does not survive {tolerance} failures."
+                )
+                self.require("I27", f"{message} {describe(file, drives_after)}")
                 break
             self.require("I27", "")
         return bool(report["state"] == "healthy")
@@ -100,36 +108,36 @@ class Checks:
             page = self._cluster.read(
                 self._cluster.pick_host(), f"/v1/buckets/{bucket.name}/objects"
             )
-            listed = {each["key"] for each in page.get("objects", ())}
+            listed_keys = {summary["key"] for summary in page.get("objects", ())}
             for file in self._files.having("stored", "damaged"):
                 if file.bucket is bucket:
-                    self.require("I12", "" if file.key in listed else f"{file} is not listed.")
+                    self.require("I12", "" if file.key in listed_keys else f"{file} is not listed.")
 
     def check_reads(self) -> None:
         """Check that stored files have their content, and that deleted ones are gone."""
         for file in self._files.having("stored", "deleted"):
-            answer = self._world.schedule.wait(self._files.request("GET", file))
+            response = self._world.schedule.wait(self._files.request("GET", file))
             message = (
-                f"A read of the {file.state} file {file} gets {answer.failed or answer.status}."
+                f"A read of the {file.state} file {file} gets {response.failed or response.status}."
             )
             if file.state == "stored":
-                self.require("I1", "" if answer.body == file.body else message)
+                self.require("I1", "" if response.body == file.body else message)
             else:
-                self.require("I3", "" if answer.status == 404 else message)
+                self.require("I3", "" if response.status == 404 else message)
 
     def _check_erasure(self, member: str) -> None:
         self.check_copies()
-        rest = [name for name in self._world.present() if name != member]
+        other_members = [name for name in self._world.present() if name != member]
         if member not in self._cluster.given_up:
-            self._check_copies(rest, f"{member} has left with")
+            self._check_copies(other_members, f"{member} has left with")
             return
         # The data-loss check cannot know about latent corruption.
-        written = self.truth.written(rest)
-        intact = self.truth.intact(rest)
+        written_drives = self.truth.written(other_members)
+        intact_drives = self.truth.intact(other_members)
         for file in self._files.having("stored"):
-            if is_recoverable(file, written) and not is_recoverable(file, intact):
+            if is_recoverable(file, written_drives) and not is_recoverable(file, intact_drives):
                 self._excuse(file)
-        self._check_copies(rest, f"{member} was removed without accept_loss, and had")
+        self._check_copies(other_members, f"{member} was removed without accept_loss, and had")
 
     def _check_copies(self, members: list[str], event: str) -> None:
         drives = self.truth.intact(members)

@@ -71,16 +71,18 @@ class OperatedCluster:
         """Send a JSON request, and advance virtual time until it completes."""
         content = b"" if body is None else msgspec.json.encode(body)
         request = request_bytes(method.encode(), path.encode(), [], content)
-        while (answer := self.world.schedule.wait(self.send(host, request))).stale:
+        while (response := self.world.schedule.wait(self.send(host, request))).stale:
             pass  # Each attempt discards a stale keep-alive connection.
-        summary = answer.failed or f"{answer.status} {' '.join(answer.body.decode().split()):.600}"
+        summary = (
+            response.failed or f"{response.status} {' '.join(response.body.decode().split()):.600}"
+        )
         self.world.trace.add("operator", f"{host} {method} {path} {content.decode()}: {summary}")
-        return answer
+        return response
 
     def read(self, host: str, path: str) -> Any:
         """Return the JSON at a path, or {} if the request fails."""
-        answer = self.ask(host, "GET", path)
-        return msgspec.json.decode(answer.body) if answer.status == 200 else {}
+        response = self.ask(host, "GET", path)
+        return msgspec.json.decode(response.body) if response.status == 200 else {}
 
     def why_changing(self) -> str:
         """Describe an unfinished ring or disk change, or return "" if there is none."""

@@ -40,7 +40,9 @@ class File:
 
     def __attrs_post_init__(self) -> None:
         starts = range(0, len(self.body), CHUNK_BYTES) if len(self.body) >= CHUNK_BYTES else ()
-        self.chunks = tuple(digest_of(self.body[at : at + CHUNK_BYTES]) for at in starts)
+        self.chunks = tuple(
+            digest_of(self.body[offset : offset + CHUNK_BYTES]) for offset in starts
+        )
 
     def __str__(self) -> str:
         return f"{self.bucket.name}/{self.key}"
@@ -66,7 +68,8 @@ class ClientFiles:
         file = File(bucket, f"f{len(self.all):03}", body)
         self.all.append(file)
         if (await self.request("PUT", file)).status in (200, 201):
-            file.state, file.stored_at = "stored", self._cluster.world.elapsed()
+            file.state = "stored"
+            file.stored_at = self._cluster.world.elapsed()
         return file
 
     async def delete(self, file: File) -> None:
@@ -80,14 +83,14 @@ class ClientFiles:
 
     async def act(self) -> None:
         """Store, read or delete a random file."""
-        stored = self.having("stored")
+        stored_files = self.having("stored")
         choice = self._rng.random()
-        if choice < 0.6 or not stored:
+        if choice < 0.6 or not stored_files:
             await self.put(self._rng.choice(self.buckets))
         elif choice < 0.8:
-            await self.request("GET", self._rng.choice(stored))
+            await self.request("GET", self._rng.choice(stored_files))
         else:
-            await self.delete(self._rng.choice(stored))
+            await self.delete(self._rng.choice(stored_files))
 
     async def request(self, method: str, file: File) -> Response:
         """Send a request for a file to a random host."""
@@ -100,13 +103,13 @@ class ClientFiles:
             else []
         )
         request = requests.on_object(method.encode(), file.bucket.name, file.key, {}, headers, body)
-        answer = await cluster.send(host, request)
-        while answer.stale and method != "PUT":
-            answer = await cluster.send(host, request)
-        if answer.status == 200:
-            file.context = answer.context
-        outcome = answer.failed or answer.status
+        response = await cluster.send(host, request)
+        while response.stale and method != "PUT":
+            response = await cluster.send(host, request)
+        if response.status == 200:
+            file.context = response.context
+        outcome = response.failed or response.status
         self.answers[f"{method.lower()} {outcome}"] += 1
-        error = answer.body.decode() if answer.status >= 500 else ""
+        error = response.body.decode() if response.status >= 500 else ""
         cluster.world.trace.add("client", f"{host} {method} {file}: {outcome} {error}".strip())
-        return answer
+        return response

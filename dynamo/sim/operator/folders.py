@@ -16,8 +16,10 @@ class SimulatedFolders:
     def __init__(self, host: str, disks: Iterable[HostDisk]) -> None:
         self.listed = DiskList().put(
             *(
-                ListedDisk(d.index, d.size, d.place, f"/mnt/{d.index}", id=str(d.index))
-                for d in disks
+                ListedDisk(
+                    disk.index, disk.size, disk.place, f"/mnt/{disk.index}", id=str(disk.index)
+                )
+                for disk in disks
             )
         )
         self._labels = {disk.folder: disk.label(host) for disk in self.listed.disks}
@@ -34,7 +36,9 @@ class SimulatedFolders:
     def write_label(self, folder: str, label: Label) -> None:
         self._labels[folder] = label
 
-    def probe_in_thread(self, folder: str, tell: Callable[[DiskProbe], object]) -> None:
+    def probe_in_thread(self, folder: str, on_result: Callable[[DiskProbe], object]) -> None:
         label = self._labels.get(folder)
         size = AMPLE_BYTES
-        tell(DiskProbe(label=label, is_empty=not label, file_system=folder, size=size, free=size))
+        on_result(
+            DiskProbe(label=label, is_empty=not label, file_system=folder, size=size, free=size)
+        )

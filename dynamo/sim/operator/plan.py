@@ -53,16 +53,16 @@ DETECTION_S = 9.0
 
 def draw(seed: int) -> Plan:
     rng = Random(f"{seed}:operator")
-    founders, with_disks = rng.choices(list(SHAPES), list(SHAPES.values()))[0]
+    founders, multi_disk_count = rng.choices(list(SHAPES), list(SHAPES.values()))[0]
     hosts = [f"n{number}" for number in range(1, founders + 1)]
     disks = {
         host: (0, *rng.choices(DISK_SIZES, k=rng.choice((2, 3) if founders < 3 else (1, 1, 2))))
-        for host in hosts[:with_disks]
+        for host in hosts[:multi_disk_count]
     }
     episodes = _Episodes(rng, hosts, list(disks))
     if rng.random() < 0.4:
         episodes.add("fill", hosts, amount=rng.choice((0.0, 0.05, 0.1, 0.3)))
-    has_series = (with_disks > 1 or founders > 4) and rng.random() < 0.5
+    has_series = (multi_disk_count > 1 or founders > 4) and rng.random() < 0.5
     if has_series:
         episodes.add_series_of_losses()
     for _ in range(rng.randint(0, 1) if has_series else rng.randint(2, 3)):
@@ -87,27 +87,31 @@ def _add_misreads(
     rng: Random, steps: list[PlannedFault], hosts: list[str]
 ) -> tuple[PlannedFault, ...]:
     """Let one host or all of them misread shortly before some steps, usually during a scrub."""
-    added = []
+    misreads = []
     for step in rng.choices(steps, k=rng.choice((1, 1, 2))):
-        at = max(step.at - rng.uniform(0, 2), 0.0)
+        start_time = max(step.at - rng.uniform(0, 2), 0.0)
         targets = rng.choice(([rng.choice(hosts)], hosts))
-        added.append(rounded_fault(at, "misread", targets, rng.uniform(1, 20), rng.random()))
+        misreads.append(
+            rounded_fault(start_time, "misread", targets, rng.uniform(1, 20), rng.random())
+        )
         if rng.random() < 0.7:
-            added.append(rounded_fault(at, "scrub", targets, 0.0, 0.0))
-    return tuple(sorted(added + steps, key=lambda step: step.at))
+            misreads.append(rounded_fault(start_time, "scrub", targets, 0.0, 0.0))
+    return tuple(sorted(misreads + steps, key=lambda step: step.at))
 
 
-def _draw_buckets(rng: Random, hosts: int, has_series: bool) -> tuple[PlannedBucket, ...]:
-    def bucket(name: str, n: int, code: str = "") -> PlannedBucket:
+def _draw_buckets(rng: Random, host_count: int, has_series: bool) -> tuple[PlannedBucket, ...]:
+    def draw_bucket(name: str, n: int, code: str = "") -> PlannedBucket:
         return PlannedBucket(name, n, code, is_strict=rng.random() < 0.5)
 
-    buckets = [bucket("plain", rng.choice((3, 3, 3, 2)))]
-    if has_series or (hosts >= 3 and rng.random() < 0.8):
-        has_two_spare = hosts > 3 and rng.random() < 0.6
-        buckets.append(bucket("coded", 3, "4+2") if has_two_spare else bucket("coded", 2, "4+1"))
+    buckets = [draw_bucket("plain", rng.choice((3, 3, 3, 2)))]
+    if has_series or (host_count >= 3 and rng.random() < 0.8):
+        has_two_spare = host_count > 3 and rng.random() < 0.6
+        buckets.append(
+            draw_bucket("coded", 3, "4+2") if has_two_spare else draw_bucket("coded", 2, "4+1")
+        )
     # An N=1 bucket makes the data-loss check reject every removal, so most runs have none.
-    if hosts > 1 and not has_series and rng.random() < (0.6 if hosts == 2 else 0.2):
-        buckets.append(bucket("single", 1))
+    if host_count > 1 and not has_series and rng.random() < (0.6 if host_count == 2 else 0.2):
+        buckets.append(draw_bucket("single", 1))
     return tuple(buckets)
 
 
@@ -126,12 +130,12 @@ class _Episodes:
     def add_episode(self) -> None:
         rng = self.rng
         host = rng.choice(self.hosts + 3 * self.with_disks)
-        disk = rng.random()
+        disk_selector = rng.random()
         for _ in range(rng.choice((0, 1, 1, 2))):
-            self._add_fault(host, disk)
-        self._add_command(host, disk)
+            self._add_fault(host, disk_selector)
+        self._add_command(host, disk_selector)
         if rng.random() < 0.3:
-            self._add_fault(host, disk)
+            self._add_fault(host, disk_selector)
         self.now += rng.choice((0.0, 2.0, 6.0, 12.0))
 
     def add_series_of_losses(self) -> None:
@@ -152,11 +156,11 @@ class _Episodes:
         self.add("host_down", [host], UNTIL_FIXED)
         self.now += DETECTION_S
 
-    def _add_fault(self, host: str, disk: float) -> None:
+    def _add_fault(self, host: str, disk_selector: float) -> None:
         rng = self.rng
         if rng.random() < 0.35:
             host = rng.choice(self.hosts)
-            disk = rng.random()
+            disk_selector = rng.random()
         kinds = ["read_errors", "pause_tasks"] * 3 + ["corrupt", "host_down", "empty_disk", "fill"]
         kind = rng.choice(kinds + ["disk_down"] * (host in self.with_disks))
         seconds = rng.choice((UNTIL_FIXED, rng.uniform(1, 25)))
@@ -165,26 +169,30 @@ class _Episodes:
         elif kind == "fill":
             self.add(kind, [host], amount=rng.uniform(0, 0.2))
         elif kind in ("host_down", "disk_down"):
-            self.add(kind, [host], rng.uniform(0.2, 12), disk)
+            self.add(kind, [host], rng.uniform(0.2, 12), disk_selector)
         else:
-            self.add(kind, [host], seconds if kind == "read_errors" else 0.0, disk)
+            self.add(kind, [host], seconds if kind == "read_errors" else 0.0, disk_selector)
             if kind != "empty_disk" and rng.random() < 0.4:
                 self.add("scrub", [host])
 
-    def _add_command(self, host: str, disk: float) -> None:
+    def _add_command(self, host: str, disk_selector: float) -> None:
         rng = self.rng
-        count = len(self.hosts)
-        kinds = ["join"] + ["set_code"] * (count >= 3) + ["leave", "remove", "remove"] * (count > 3)
+        host_count = len(self.hosts)
+        kinds = (
+            ["join"]
+            + ["set_code"] * (host_count >= 3)
+            + ["leave", "remove", "remove"] * (host_count > 3)
+        )
         if host in self.with_disks:
             kinds += ["disk_add"] + ["disk_remove", "disk_replace", "disk_replace"] * 3
-        kind = rng.choice(kinds + ["leave"] * (count >= 3))
+        kind = rng.choice(kinds + ["leave"] * (host_count >= 3))
         takes_disk = kind in ("disk_remove", "disk_replace")
         if kind == "remove":
             self._take_host_down(host)
-        elif takes_disk and rng.random() < (0.7 if count >= 3 else 0.1):
-            self.add("disk_down", [host], rng.choice((UNTIL_FIXED, 8.0)), disk)
+        elif takes_disk and rng.random() < (0.7 if host_count >= 3 else 0.1):
+            self.add("disk_down", [host], rng.choice((UNTIL_FIXED, 8.0)), disk_selector)
         elif (takes_disk or kind == "leave") and rng.random() < 0.6:
-            self.add("read_errors", [host], UNTIL_FIXED, disk)
-        self.add(kind, [f"n{count + 1}" if kind == "join" else host], amount=disk)
+            self.add("read_errors", [host], UNTIL_FIXED, disk_selector)
+        self.add(kind, [f"n{host_count + 1}" if kind == "join" else host], amount=disk_selector)
         if (takes_disk or kind == "leave") and rng.random() < 0.15:
             self.add("disk_keep" if takes_disk else "cancel", [host])

@@ -51,12 +51,12 @@ class Remedies:
         """Follow the cluster's advice until no change is left. Return False if one is stuck."""
         cluster = self.cluster
         world = self.cluster.world
-        since = world.elapsed()
-        end = world.elapsed() + 8 * STUCK_S
+        last_fix_at = world.elapsed()
+        deadline = world.elapsed() + 8 * STUCK_S
         while not world.run_until(lambda: not cluster.why_changing(), 0.5, POLL_S):
             self.checks.check_report()
-            advice = self._read_advice(is_stalled=world.elapsed() - since >= STALLED_S)
-            if world.elapsed() > min(since + STUCK_S, end):
+            advice = self._read_advice(is_stalled=world.elapsed() - last_fix_at >= STALLED_S)
+            if world.elapsed() > min(last_fix_at + STUCK_S, deadline):
                 message = f"A change is stuck: {cluster.why_changing()}. {self._describe_unfreed()}"
                 self.checks.require("I28", f"{message} The cluster says: {advice or 'nothing'}")
                 return False
@@ -64,7 +64,7 @@ class Remedies:
                 if re.search(obstacle.pattern, advice):
                     world.trace.add("operator", f"acts on {obstacle.pattern!r} in: {advice}")
                     if obstacle.remedy() is not False:
-                        since = world.elapsed()
+                        last_fix_at = world.elapsed()
         self.checks.require("I28", "")
         return True
 
@@ -95,9 +95,9 @@ class Remedies:
 
     def _list_faults(self) -> Iterator[Obstacle]:
         cluster = self.cluster
-        for down in (cluster.powered_off, cluster.unmounted):
-            for name in sorted(down - cluster.given_up):
-                yield Obstacle(rf"\b{host_of(name)}\b", partial(down.discard, name))
+        for down_members in (cluster.powered_off, cluster.unmounted):
+            for name in sorted(down_members - cluster.given_up):
+                yield Obstacle(rf"\b{host_of(name)}\b", partial(down_members.discard, name))
         for drive in cluster.drives.values():
             if drive.unreadable:
                 yield Obstacle(READ_ERROR, drive.end_read_errors)
@@ -116,19 +116,25 @@ class Remedies:
                 yield Obstacle(file.key, partial(self.delete, [file]))
         # Delete no more files until the previous deletes have freed their space.
         if self._list_full() and not self._describe_unfreed():
-            left = self.files.having("stored", "damaged")
-            some = [file for file in left if file.bucket.code] or left[::2]
-            remedy = partial(self.delete, some + self.files.having("uncertain"))
+            live_files = self.files.having("stored", "damaged")
+            victims = [file for file in live_files if file.bucket.code] or live_files[::2]
+            remedy = partial(self.delete, victims + self.files.having("uncertain"))
             yield Obstacle(r"\b(full|space|room|free)\b", remedy)
 
     def _list_full(self) -> list[str]:
         """Return the running members on which the largest file may not fit."""
-        least = (CHUNKS_MAX + 1) * CHUNK_BYTES
+        required_bytes = (CHUNKS_MAX + 1) * CHUNK_BYTES
         drives = self.cluster.drives
-        return [name for name in self.cluster.world.running() if drives[name].bytes_free < least]
+        return [
+            name
+            for name in self.cluster.world.running()
+            if drives[name].bytes_free < required_bytes
+        ]
 
     def _describe_unfreed(self) -> str:
         for drive in self.checks.truth.written(self._list_full()):
-            if kept := [str(f) for f in self.files.having("deleted") if drive.chunks_of(f)]:
-                return f"{drive.member} is full, and keeps the deleted files {', '.join(kept)}."
+            if paths := [
+                str(file) for file in self.files.having("deleted") if drive.chunks_of(file)
+            ]:
+                return f"{drive.member} is full, and keeps the deleted files {', '.join(paths)}."
         return ""

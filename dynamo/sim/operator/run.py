@@ -48,7 +48,7 @@ class OperatorRun:
         self._checks.start()
         if is_ready := self._prepare():
             self._take_steps()
-        ended = self._world.elapsed()
+        faults_ended_at = self._world.elapsed()
         if is_ready and self._remedies.finish_changes():
             self._recover()
         return Outcome(
@@ -59,7 +59,7 @@ class OperatorRun:
             faults=self._steps.done,
             tally=self._tally,
             excused=self._checks.excused,
-            settled_after=self._world.elapsed() - ended,
+            settled_after=self._world.elapsed() - faults_ended_at,
         )
 
     def _prepare(self) -> bool:
@@ -86,32 +86,32 @@ class OperatorRun:
             body |= {"n": bucket.n}
         if bucket.is_strict:
             body |= {"quorum": "strict", "conflicts": "latest"}
-        answer = self._cluster.ask("n1", "PUT", path, body)
-        if answer.status in (200, 201) and bucket.code:
+        response = self._cluster.ask("n1", "PUT", path, body)
+        if response.status in (200, 201) and bucket.code:
             code = {"code": bucket.code, "after_s": 0}
-            answer = self._cluster.ask("n1", "PUT", f"{path}/code", code)
-        return answer.status in (200, 201)
+            response = self._cluster.ask("n1", "PUT", f"{path}/code", code)
+        return response.status in (200, 201)
 
     def _take_steps(self) -> None:
         """Execute the steps at their planned intervals. A slow command delays the later ones."""
-        last = 0.0
+        previous_time = 0.0
         for step in self._plan.faults:
-            self._pass_time(step.at - last)
+            self._pass_time(step.at - previous_time)
             self._steps.take(step)
-            last = step.at
-        self._pass_time(self._plan.seconds - last)
+            previous_time = step.at
+        self._pass_time(self._plan.seconds - previous_time)
 
     def _pass_time(self, seconds: float) -> None:
         world = self._world
-        end = world.elapsed() + seconds
+        deadline = world.elapsed() + seconds
         while True:
             world.schedule.spawn(self._files.act())
-            pause = REPORT_S * self._rng.random()
-            if world.elapsed() + pause >= end:
+            pause_s = REPORT_S * self._rng.random()
+            if world.elapsed() + pause_s >= deadline:
                 break
-            world.run_for(pause)
+            world.run_for(pause_s)
             self._checks.check_report()
-        world.run_for(max(end - world.elapsed(), 0.0))
+        world.run_for(max(deadline - world.elapsed(), 0.0))
 
     def _recover(self) -> None:
         """End all faults. The cluster must become healthy, and serve every file."""
@@ -124,10 +124,10 @@ class OperatorRun:
             self._remedies.end_faults()  # A restarted process may inherit paused tasks.
             return checks.check_report() and not cluster.why_changing()
 
-        if damaged := [file for file in self._files.all if file.was_damaged]:
+        if damaged_files := [file for file in self._files.all if file.was_damaged]:
             world.run_until(is_healthy, REPORT_S, READY_S)
             checks.check_listings()
-            self._remedies.delete(damaged)
+            self._remedies.delete(damaged_files)
         if not world.run_until(is_healthy, REPORT_S, RECOVERY_S):
             report = cluster.read(cluster.pick_host(), "/v1/redundancy")
             checks.require("I15", f"Not healthy {RECOVERY_S:g} s after the last fault: {report}")

@@ -50,7 +50,9 @@ class Steps:
         drive = self.cluster.drives[self._member(host, step)]
         rng = self._dice(step)
         share = rng.choice((0.2, 1.0))
-        drive.unreadable.update(d for d in sorted(drive.chunks_written) if rng.random() < share)
+        drive.unreadable.update(
+            digest for digest in sorted(drive.chunks_written) if rng.random() < share
+        )
         self._end_later(step, drive.end_read_errors)
         return bool(drive.unreadable)
 
@@ -65,19 +67,19 @@ class Steps:
         self._end_later(step, drive.misread_chunks)
         return bool(digests)
 
-    def _end_misreads(self, *leaving: str) -> None:
+    def _end_misreads(self, *members: str) -> None:
         """A real member keeps its quarantine for a salvage, but a simulated one is destroyed."""
-        self._leaving.update(leaving)
-        for name in leaving:
+        self._leaving.update(members)
+        for name in members:
             self.cluster.drives[name].misread_chunks()
 
     def _corrupt(self, host: str, step: PlannedFault) -> bool:
         if self.cluster.why_changing():
             return False  # No protocol survives corruption of a replica just after verification.
         self.checks.check_copies()
-        flipped = self.cluster.drives[self._member(host, step)].flip_chunk(self._dice(step))
+        flipped_bit = self.cluster.drives[self._member(host, step)].flip_chunk(self._dice(step))
         self.checks.exempt_corrupted()
-        return flipped is not None
+        return flipped_bit is not None
 
     def _fill(self, host: str, step: PlannedFault) -> bool:
         drives = [self.cluster.drives[name] for name in self.cluster.world.present_of(host)]
@@ -119,11 +121,11 @@ class Steps:
     def _scrub(self, host: str, step: PlannedFault) -> bool:
         return self._command(host, "/v1/background/scrub/hurry")
 
-    def _disk_add(self, host: str, step: PlannedFault, **more: str) -> bool:
+    def _disk_add(self, host: str, step: PlannedFault, **options: str) -> bool:
         if len(self.cluster.folders[host].listed.disks) >= MEMBERS_MAX - 1:
             return False
         size = self._dice(step).choice(DISK_SIZES)
-        return self._change_disks(host, add=f"/mnt/new-{step.at}", size=size, **more)
+        return self._change_disks(host, add=f"/mnt/new-{step.at}", size=size, **options)
 
     def _disk_remove(self, host: str, step: PlannedFault) -> bool:
         self._end_misreads(self._member(host, step))
@@ -135,8 +137,10 @@ class Steps:
 
     def _disk_keep(self, host: str, step: PlannedFault) -> bool:
         disks = self.cluster.folders[host].listed.disks
-        leaving = (disk for disk in disks if disk.state == "leaves")
-        return any(self._change_disks(host, add=disk.folder, size=disk.size) for disk in leaving)
+        leaving_disks = (disk for disk in disks if disk.state == "leaves")
+        return any(
+            self._change_disks(host, add=disk.folder, size=disk.size) for disk in leaving_disks
+        )
 
     def _join(self, host: str, step: PlannedFault) -> bool:
         self.cluster.world.admit(host)
@@ -179,6 +183,6 @@ class Steps:
     def _dice(self, step: PlannedFault) -> Random:
         return Random(f"{self.cluster.world.seed}:step:{step.at}")
 
-    def _end_later(self, step: PlannedFault, end: Callable[[], None]) -> None:
+    def _end_later(self, step: PlannedFault, end_fault: Callable[[], None]) -> None:
         if step.seconds:
-            self.cluster.world.schedule.callLater(step.seconds, end)
+            self.cluster.world.schedule.callLater(step.seconds, end_fault)

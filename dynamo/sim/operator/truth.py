@@ -33,8 +33,10 @@ class Contents:
 
     def chunks_of(self, file: File) -> set[bytes]:
         """Return the file's data and parity chunks that are on this drive."""
-        own = (each.own_chunks for each in self.fragments.get(file.key.encode(), ()))
-        return self.chunks & set(file.chunks).union(*own)
+        fragment_chunks = (
+            fragment.own_chunks for fragment in self.fragments.get(file.key.encode(), ())
+        )
+        return self.chunks & set(file.chunks).union(*fragment_chunks)
 
 
 @attrs.define(eq=False)
@@ -46,7 +48,7 @@ class Truth:
 
     def written(self, members: Iterable[str]) -> list[Contents]:
         """Return the drives' contents, including chunks with undetected corruption."""
-        return self._without(members, lambda d: d.chunks_flipped & d.chunks_quarantined)
+        return self._without(members, lambda drive: drive.chunks_flipped & drive.chunks_quarantined)
 
     def intact(self, members: Iterable[str]) -> list[Contents]:
         """Return the drives' contents without corrupt chunks. Unreadable chunks count as intact."""
@@ -57,27 +59,29 @@ class Truth:
         return self._without(members, lambda drive: drive.failed_reads | drive.chunks_quarantined)
 
     def _without(
-        self, members: Iterable[str], bad: Callable[[MonitoredDrive], Set[bytes]]
+        self, members: Iterable[str], bad_chunks: Callable[[MonitoredDrive], Set[bytes]]
     ) -> list[Contents]:
         return [
-            attrs.evolve(each, chunks=each.chunks - bad(self.drives[each.member]))
-            for each in map(self._read, members)
+            attrs.evolve(
+                contents, chunks=contents.chunks - bad_chunks(self.drives[contents.member])
+            )
+            for contents in map(self._read, members)
         ]
 
     def _read(self, name: str) -> Contents:
         drive = self.drives[name]
         if name not in self._cache or self._cache[name][0] != drive.revision:
             view = drive.view()
-            found = Contents(name, set(), {}, set(drive.chunks_written))
+            contents = Contents(name, set(), {}, set(drive.chunks_written))
             for table in record_rows.TABLES:
                 for row, data in view.scan(table, b""):
                     versions = record_rows.decode(table, row, data).record.versions
                     if not all(version.deleted for version in versions):
-                        found.records.add(row[BASE_BYTES:])
+                        contents.records.add(row[BASE_BYTES:])
             for row, data in view.scan(fragment_rows.FRAGMENTS, b""):
                 fragment = FRAGMENT.decode(row, data)
-                found.fragments.setdefault(fragment.key, []).append(fragment)
-            self._cache[name] = drive.revision, found
+                contents.fragments.setdefault(fragment.key, []).append(fragment)
+            self._cache[name] = drive.revision, contents
         return self._cache[name][1]
 
 
@@ -89,20 +93,27 @@ def is_recoverable(file: File, drives: Sequence[Contents]) -> bool:
     """Return True if the drives have a file's record, and can read or reconstruct all its
     chunks."""
 
-    def exists(digest: bytes) -> bool:
+    def has_chunk(digest: bytes) -> bool:
         return any(digest in drive.chunks for drive in drives)
 
-    fragments = [each for drive in drives for each in drive.fragments.get(file.key.encode(), ())]
+    fragments = [
+        fragment for drive in drives for fragment in drive.fragments.get(file.key.encode(), ())
+    ]
 
-    def can_compute(position: int, k: int) -> bool:
+    def can_reconstruct(position: int, k: int) -> bool:
         stripe = position // k
-        scheme = [each for each in fragments if each.k == k]
-        data = scheme[0].data_chunks[stripe * k : (stripe + 1) * k]
-        parity = {each.index for each in scheme if each.parity and exists(each.parity[stripe])}
-        return sum(map(exists, data)) + len(parity) >= len(data)
+        scheme_fragments = [fragment for fragment in fragments if fragment.k == k]
+        data_chunks = scheme_fragments[0].data_chunks[stripe * k : (stripe + 1) * k]
+        parity = {
+            fragment.index
+            for fragment in scheme_fragments
+            if fragment.parity and has_chunk(fragment.parity[stripe])
+        }
+        return sum(map(has_chunk, data_chunks)) + len(parity) >= len(data_chunks)
 
     return has_record(file, drives) and all(
-        exists(digest) or any(can_compute(position, k) for k in {each.k for each in fragments})
+        has_chunk(digest)
+        or any(can_reconstruct(position, k) for k in {fragment.k for fragment in fragments})
         for position, digest in enumerate(file.chunks)
     )
 
@@ -111,18 +122,25 @@ def can_survive(file: File, drives: Sequence[Contents], failures: int) -> bool:
     """Return True if a file is recoverable after every combination of `failures` host failures."""
     hosts = {host_of(drive.member) for drive in drives}
     return len(hosts) > failures and all(
-        is_recoverable(file, [drive for drive in drives if host_of(drive.member) not in failed])
-        for failed in combinations(hosts, failures)
+        is_recoverable(
+            file, [drive for drive in drives if host_of(drive.member) not in failed_hosts]
+        )
+        for failed_hosts in combinations(hosts, failures)
     )
 
 
 def describe(file: File, drives: Sequence[Contents]) -> str:
     """Describe which parts of a file each drive stores."""
     key = file.key.encode()
-    found = []
+    descriptions = []
     for drive in drives:
         parts = ["the record"] * (key in drive.records)
-        parts += [f"fragment {each.index} of k={each.k}" for each in drive.fragments.get(key, ())]
+        parts += [
+            f"fragment {fragment.index} of k={fragment.k}"
+            for fragment in drive.fragments.get(key, ())
+        ]
         if (chunks := drive.chunks_of(file)) or parts:
-            found.append(f"{drive.member} has {', '.join([*parts, f'{len(chunks)} chunks'])}")
-    return f"It has {len(file.chunks)} chunks; {'; '.join(found) or 'nothing is left'}."
+            descriptions.append(
+                f"{drive.member} has {', '.join([*parts, f'{len(chunks)} chunks'])}"
+            )
+    return f"It has {len(file.chunks)} chunks; {'; '.join(descriptions) or 'nothing is left'}."

@@ -71,10 +71,12 @@ class HealingCluster(Machines):
 
     def cut_off(self, hosts: Iterable[str]) -> list[Any]:
         """Partition these hosts from the others, and return the links for `reconnect`."""
-        inside = {name for host in hosts for name in self.members_of(host)}
-        sides = (sorted(inside), sorted(set(self.world.names) - inside))
-        first, second = ([self.world.hosts[name].machine.ip for name in side] for side in sides)
-        links = list(self.world.network.paths_both_ways(first, second))
+        isolated_members = {name for host in hosts for name in self.members_of(host)}
+        sides = (sorted(isolated_members), sorted(set(self.world.names) - isolated_members))
+        isolated_ips, other_ips = (
+            [self.world.hosts[name].machine.ip for name in side] for side in sides
+        )
+        links = list(self.world.network.paths_both_ways(isolated_ips, other_ips))
         for link in links:
             link.cut = True
         return links
@@ -91,13 +93,13 @@ class HealingCluster(Machines):
 
     def list_without(self, *units: str) -> list[str]:
         """Return all members but those of these hosts or disks."""
-        absent = {name for unit in units for name in self.members_of(unit)}
-        return [name for name in self.world.names if name not in absent]
+        absent_members = {name for unit in units for name in self.members_of(unit)}
+        return [name for name in self.world.names if name not in absent_members]
 
     def await_ring(self, names: Sequence[str]) -> None:
         """Wait until exactly these members form a steady ring, and have all their data."""
 
-        def is_whole(name: str) -> bool:
+        def is_converged(name: str) -> bool:
             node = self.world.node(name)
             view = node.view
             is_steady = view.joined and view.second_ring is None and node.node_state.has_all_data
@@ -105,7 +107,7 @@ class HealingCluster(Machines):
                 *filter(view.is_healthy, names)
             }
 
-        self.until(lambda: all(map(is_whole, names)), f"The ring did not become {names}")
+        self.until(lambda: all(map(is_converged, names)), f"The ring did not become {names}")
 
     def await_collection(self, names: Sequence[str]) -> None:
         """Wait until these members have purged all tombstones."""

@@ -89,9 +89,9 @@ class RebuildRun:
     def _stay_away(self, unit: str) -> None:
         """Keep a unit down until a random stage of its rebuild."""
         cluster = self.cluster
-        others = [host for host in self._hosts if host != unit]
+        other_hosts = [host for host in self._hosts if host != unit]
         cluster.world.run_for(self.rng.uniform(0, REBUILD_AFTER_S))
-        self._change_files(others)
+        self._change_files(other_hosts)
         stage = self.rng.choice(("early", "meanwhile", "meanwhile", "late", "late", "late"))
         self.events.append(f"returns {stage}")
         if stage != "early":
@@ -100,24 +100,24 @@ class RebuildRun:
             while not cluster.layout.evicted and schedule.now < deadline:
                 cluster.world.run_for(0.1)
             if not cluster.layout.evicted:
-                raise ScenarioFailure(f"{unit} was not evicted: {self._explain(others[0])}")
+                raise ScenarioFailure(f"{unit} was not evicted: {self._explain(other_hosts[0])}")
             cluster.world.run_for(self.rng.expovariate(1.0))
         self._disturb([unit])
         if stage == "late":
             cluster.await_ring(cluster.list_without(unit))
-            self._change_files(others)
+            self._change_files(other_hosts)
             # A node that starts with a wrong clock may date a tombstone ahead, which then stays.
             if not {"a clock jumps", "the cluster restarts"}.issubset(self.events):
                 cluster.await_collection(cluster.list_without(unit))
-            self._check_files(others)
+            self._check_files(other_hosts)
 
-    def _disturb(self, absent: Sequence[str]) -> None:
+    def _disturb(self, absent_units: Sequence[str]) -> None:
         """Add a fault that ends by itself."""
         world = self.cluster.world
-        present = self.cluster.list_without(*absent)
-        name = self.rng.choice(present)
+        members = self.cluster.list_without(*absent_units)
+        name = self.rng.choice(members)
         if self._happens("a clock jumps", 0.3):
-            clocks = [world.hosts[each].wall for each in world.processes_of(host_of(name))]
+            clocks = [world.hosts[member].wall for member in world.processes_of(host_of(name))]
             seconds = self.rng.choice((-86400, -600, 600, 86400))
             for clock in clocks:
                 clock.jump(seconds)
@@ -128,10 +128,10 @@ class RebuildRun:
             world.run_for(self.rng.uniform(0, 15))
             drive.full = False
         if self._happens("the cluster restarts", 0.3):
-            for each in present:
-                world.cut_power(each)
-            for each in self.rng.sample(present, len(present)):
-                world.start(each)
+            for member in members:
+                world.cut_power(member)
+            for member in self.rng.sample(members, len(members)):
+                world.start(member)
                 world.run_for(self.rng.choice((0.0, 0.5, 4.0)) * self.rng.random())
 
     # Requests. One that fails leaves its file in an unknown state, which is not checked.
@@ -167,17 +167,19 @@ class RebuildRun:
 
     def _check_files(self, hosts: Sequence[str] = ()) -> None:
         cluster = self.cluster
-        expected = {**self._files, **dict.fromkeys(self._deleted)}
+        expected_bodies = {**self._files, **dict.fromkeys(self._deleted)}
         if not hosts:
             set_aside = cluster.list_set_aside()
             writes = self._isolated_writes.items()
-            expected |= {p: body for p, body in writes if p.split("/")[1].encode() not in set_aside}
-        for path, body in expected.items():
+            expected_bodies |= {
+                path: body for path, body in writes if path.split("/")[1].encode() not in set_aside
+            }
+        for path, body in expected_bodies.items():
             response = cluster.get(self._choose(hosts or self._hosts), path, r="3")
             if response.status != 404 if body is None else response.body != body:
                 state = "deleted file" if body is None else "file"
-                reply = f"{response.status} {response.body[:200]!r}"
-                raise ScenarioFailure(f"The {state} {path} reads as {reply}.")
+                summary = f"{response.status} {response.body[:200]!r}"
+                raise ScenarioFailure(f"The {state} {path} reads as {summary}.")
 
     def _explain(self, host: str) -> str:
         problems = self.cluster.read_problems(self._choose([host]))

@@ -21,7 +21,9 @@ from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import API_PORT, S3_PORT, World
 from dynamo.text.xml_tree import read_tree
 
-VERSIONS, SIBLINGS = BUCKETS = ("versions", "siblings")
+VERSIONS = "versions"
+SIBLINGS = "siblings"
+BUCKETS = (VERSIONS, SIBLINGS)
 KEYS = ("plain", "encrypted", "deleted")
 PATIENCE_S = 120.0
 ENCRYPTION = (b"x-amz-server-side-encryption", b"AES256")
@@ -49,7 +51,7 @@ class UndeleteRun:
             world.kill(victim)
         for bucket in BUCKETS:
             self._ask("DELETE", f"/{bucket}/deleted")
-        before = {bucket: self._read_all(bucket) for bucket in BUCKETS}
+        reads_before = {bucket: self._read_all(bucket) for bucket in BUCKETS}
         for bucket in BUCKETS:
             self._ask("DELETE", f"/v1/buckets/{bucket}")
             self._ask("GET", f"/{bucket}/plain", expect=[404])
@@ -62,10 +64,10 @@ class UndeleteRun:
             self._ask("DELETE", f"/v1/buckets/{SIBLINGS}?purge=true")
         for bucket in BUCKETS:
             self._ask("POST", f"/v1/deleted-buckets/{bucket}/undelete")
-            self._compare(bucket, before[bucket])
+            self._compare(bucket, reads_before[bucket])
         self._await_ring()
         bucket = self.rng.choice(BUCKETS)
-        self._race(bucket, before[bucket])
+        self._race(bucket, reads_before[bucket])
 
     def _fill(self) -> None:
         self._ask("PUT", f"/v1/buckets/{VERSIONS}", b'{"conflicts": "latest"}')
@@ -113,19 +115,23 @@ class UndeleteRun:
             self._await_ring()
             world.run_for(self.rng.uniform(0, 5))
 
-    def _race(self, bucket: str, before: dict[str, object]) -> None:
+    def _race(self, bucket: str, reads_before: dict[str, object]) -> None:
         world = self.world
         rng = self.rng
         bucket_id = world.node(world.running()[0]).buckets.get(bucket).bucket_id
         self._ask("DELETE", f"/v1/buckets/{bucket}")
-        sent = {}
+        pending_responses = {}
         for action in rng.sample(["undelete", "purge"], 2):
-            sent[action] = self._send("POST", f"/v1/deleted-buckets/{bucket}/{action}")
+            pending_responses[action] = self._send("POST", f"/v1/deleted-buckets/{bucket}/{action}")
             world.run_for(rng.expovariate(100))
         if self._happens("crash during the race"):
             world.cut_power(victim := rng.choice(world.running()))
             world.start(victim)
-        won = {action for action, each in sent.items() if world.schedule.wait(each).status == 204}
+        acked_actions = {
+            action
+            for action, pending in pending_responses.items()
+            if world.schedule.wait(pending).status == 204
+        }
         self._await_ring()
         # This purge settles the outcome if both requests have failed.
         self._ask("POST", f"/v1/deleted-buckets/{bucket}/purge", expect=[204, 404])
@@ -133,41 +139,47 @@ class UndeleteRun:
         exists = self._ask("GET", f"/v1/buckets/{bucket}", expect=[200, 404]).status == 200
         winner = "undelete" if exists else "purge"
         self.events.append(f"{winner} won")
-        if won - {winner}:
-            raise ScenarioFailure(f"The {winner} took effect, but {sorted(won)} were acknowledged.")
+        if acked_actions - {winner}:
+            raise ScenarioFailure(
+                f"The {winner} took effect, but {sorted(acked_actions)} were acknowledged."
+            )
         if exists:
-            self._compare(bucket, before)
+            self._compare(bucket, reads_before)
             return
         stores = [world.node(name).records for name in world.running()]
         self._until(
-            lambda: not any(each.bucket_sizes().get(bucket_id, (0, 0))[0] for each in stores),
+            lambda: not any(store.bucket_sizes().get(bucket_id, (0, 0))[0] for store in stores),
             "The purged bucket was not freed",
         )
 
     def _read_all(self, bucket: str) -> dict[str, object]:
         """Return the responses for the settings, and for every file, sibling and version."""
         base = f"/v1/buckets/{bucket}"
-        found = dict[str, object]()
+        responses = dict[str, object]()
         paths = [f"{base}/settings", *(f"{base}/objects/{key}" for key in KEYS)]
         paths += [
-            f"/{bucket}/{each.findtext('Key')}?versionId={each.findtext('VersionId')}"
-            for each in read_tree(self._ask("GET", f"/{bucket}?versions").body)
-            if each.tag == "Version"
+            f"/{bucket}/{element.findtext('Key')}?versionId={element.findtext('VersionId')}"
+            for element in read_tree(self._ask("GET", f"/{bucket}?versions").body)
+            if element.tag == "Version"
         ]
         while paths:
             path = paths.pop()
-            answer = self._ask("GET", path, expect=[200, 300, 404])
-            if answer.status == 300:
-                siblings = msgspec.json.decode(answer.body)["versions"]
-                paths += [f"{path}?version={each['id']}" for each in siblings]
+            response = self._ask("GET", path, expect=[200, 300, 404])
+            if response.status == 300:
+                siblings = msgspec.json.decode(response.body)["versions"]
+                paths += [f"{path}?version={sibling['id']}" for sibling in siblings]
             else:
-                found[path] = answer.status, answer.body, answer.header(b"etag")
-        return found
+                responses[path] = response.status, response.body, response.header(b"etag")
+        return responses
 
-    def _compare(self, bucket: str, before: dict[str, object]) -> None:
-        after = self._read_all(bucket)
-        if changed := [path for path in before | after if before.get(path) != after.get(path)]:
-            raise ScenarioFailure(f"These reads have changed: {', '.join(changed)}")
+    def _compare(self, bucket: str, reads_before: dict[str, object]) -> None:
+        reads_after = self._read_all(bucket)
+        if paths := [
+            path
+            for path in reads_before | reads_after
+            if reads_before.get(path) != reads_after.get(path)
+        ]:
+            raise ScenarioFailure(f"These reads have changed: {', '.join(paths)}")
 
     def _happens(self, event: str) -> bool:
         if self.rng.random() < 0.5:
@@ -183,9 +195,9 @@ class UndeleteRun:
 
         self._until(lambda: all(map(is_settled, names)), "The ring did not settle")
 
-    def _until(self, is_done: Callable[[], bool], complaint: str) -> None:
+    def _until(self, is_done: Callable[[], bool], failure_message: str) -> None:
         if not self.world.run_until(is_done, 1.0, PATIENCE_S):
-            raise ScenarioFailure(f"{complaint} within {PATIENCE_S:g} s.")
+            raise ScenarioFailure(f"{failure_message} within {PATIENCE_S:g} s.")
 
     def _json(self, path: str) -> Any:
         return msgspec.json.decode(self._ask("GET", path).body)
@@ -211,12 +223,15 @@ class UndeleteRun:
         """Repeat a request while the cluster is unavailable, and check its status."""
         if method != "GET" and path.startswith("/v1/"):
             headers = [*headers, (b"Idempotency-Key", b"%d" % self.rng.getrandbits(64))]
-        end = self.world.schedule.now + PATIENCE_S
+        deadline = self.world.schedule.now + PATIENCE_S
         while True:
-            answer = self.world.schedule.wait(self._send(method, path, body, headers))
-            if answer.status in expect and not answer.failed:
-                return answer
-            if not (answer.failed or answer.status == 503) or self.world.schedule.now > end:
-                why = answer.failed or f"{answer.status} {answer.body[:300]!r}"
-                raise ScenarioFailure(f"{method} {path}: {why}")
+            response = self.world.schedule.wait(self._send(method, path, body, headers))
+            if response.status in expect and not response.failed:
+                return response
+            if (
+                not (response.failed or response.status == 503)
+                or self.world.schedule.now > deadline
+            ):
+                reason = response.failed or f"{response.status} {response.body[:300]!r}"
+                raise ScenarioFailure(f"{method} {path}: {reason}")
             self.world.run_for(0.5)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import attrs
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.error import ConnectionLost, ConnectionRefusedError, TimeoutError, UserError
@@ -38,8 +39,8 @@ class Connector:
     def connect(self) -> None:
         self._factory.doStart()
         self._transport = self._dial()
-        give_up = self._transport.failIfNotConnected
-        self._timer = self.reactor.callLater(self._timeout_s, give_up, TimeoutError())
+        fail_attempt = self._transport.failIfNotConnected
+        self._timer = self.reactor.callLater(self._timeout_s, fail_attempt, TimeoutError())
         self._factory.startedConnecting(self)
 
     def stopConnecting(self) -> None:
@@ -77,19 +78,19 @@ class Connector:
         if self._host not in machine.network.machines:
             # No machine has this address, so the packets vanish and the attempt times out.
             return _Nowhere(self)
-        here = IPv4Address("TCP", machine.ip, machine.ephemeral_port())
-        end = TcpEndpoint(reactor, here, self.getDestination())
-        end.connector = self
+        local_address = IPv4Address("TCP", machine.ip, machine.ephemeral_port())
+        endpoint = TcpEndpoint(reactor, local_address, self.getDestination())
+        endpoint.connector = self
         network = machine.network
-        _Handshake(network, end, network.machines[self._host], self._port).send_syn()
-        return end
+        _Handshake(network, endpoint, network.machines[self._host], self._port).send_syn()
+        return endpoint
 
 
+@attrs.define(eq=False)
 class _Nowhere:
     """The transport for connecting to a nonexistent address, which always times out."""
 
-    def __init__(self, connector: Connector) -> None:
-        self._connector: Connector | None = connector
+    _connector: Connector | None
 
     def failIfNotConnected(self, error: Exception) -> None:
         connector, self._connector = self._connector, None
@@ -104,10 +105,12 @@ AGAIN_S = tuple(backoff(retries, 1.0) for retries in range(6))
 class _Handshake:
     """A TCP handshake: SYN, then SYN-ACK or RST, with retransmission over blocked links."""
 
-    def __init__(self, network: Network, near: TcpEndpoint, there: Machine, port: int) -> None:
+    def __init__(
+        self, network: Network, client: TcpEndpoint, server_machine: Machine, port: int
+    ) -> None:
         self._network = network
-        self._near = near
-        self._there = there
+        self._near = client
+        self._there = server_machine
         self._port = port
         self._again = iter(AGAIN_S)
 
@@ -118,38 +121,42 @@ class _Handshake:
         path = self._network.path(self._near.machine.ip, self._there.ip)
         self._network.later(self._network.delay(path), self._arrive)
 
-    def _passes(self, here: Machine, there: Machine) -> bool:
-        path = self._network.path(here.ip, there.ip)
+    def _passes(self, source: Machine, destination: Machine) -> bool:
+        path = self._network.path(source.ip, destination.ip)
         return not path.cut and not path.stalled
 
     def _arrive(self) -> None:
-        near = self._near
-        there = self._there
-        if self._waits(near.machine, there, self._arrive):
+        client = self._near
+        server_machine = self._there
+        if self._waits(client.machine, server_machine, self._arrive):
             return
-        firewall = self._network.path(near.machine.ip, there.ip).firewall
-        if not self._passes(near.machine, there) or not there.up or firewall == "drop":
+        firewall = self._network.path(client.machine.ip, server_machine.ip).firewall
+        if (
+            not self._passes(client.machine, server_machine)
+            or not server_machine.up
+            or firewall == "drop"
+        ):
             self._later(self.send_syn)
             return
-        back = self._network.path(there.ip, near.machine.ip)
-        port = there.tcp.get(self._port)
+        return_path = self._network.path(server_machine.ip, client.machine.ip)
+        port = server_machine.tcp.get(self._port)
         if port is None or firewall:
-            self._network.later(self._network.delay(back), self._refused)
+            self._network.later(self._network.delay(return_path), self._refused)
             return
         if port.is_full:
             self._later(self.send_syn)
             return
-        far = TcpEndpoint(port.reactor, near.getPeer(), near.getHost())
-        near.join(far)
-        far.join(near)
-        port.welcome(far)
-        self._network.later(self._network.delay(back), self._accepted)
+        server = TcpEndpoint(port.reactor, client.getPeer(), client.getHost())
+        client.join(server)
+        server.join(client)
+        port.welcome(server)
+        self._network.later(self._network.delay(return_path), self._accepted)
 
-    def _waits(self, here: Machine, there: Machine, arrive: Callable[[], None]) -> bool:
-        """If the link is buffering packets, queue `arrive` on it and return True."""
-        path = self._network.path(here.ip, there.ip)
+    def _waits(self, source: Machine, destination: Machine, deliver: Callable[[], None]) -> bool:
+        """If the link is buffering packets, queue `deliver` on it and return True."""
+        path = self._network.path(source.ip, destination.ip)
         if path.holding and not path.cut:
-            self._network.hold(path, arrive)
+            self._network.hold(path, deliver)
             return True
         return False
 
@@ -171,21 +178,21 @@ class _Handshake:
             # The SYN-ACK retries are exhausted, so the server drops the connection.
             self._near.far.lost(ConnectionLost())
 
-    def _later(self, act: Callable[[], None]) -> bool:
-        """Schedule `act` as a retransmission. Return False if the retries are exhausted."""
-        seconds = next(self._again, None)
-        if seconds is not None:
-            self._network.later(seconds, act)
-        return seconds is not None
+    def _later(self, send_packet: Callable[[], None]) -> bool:
+        """Schedule `send_packet` as a retransmission. Return False if the retries are exhausted."""
+        delay_s = next(self._again, None)
+        if delay_s is not None:
+            self._network.later(delay_s, send_packet)
+        return delay_s is not None
 
     def _made(self) -> None:
-        near = self._near
+        client = self._near
         # Without a connector, the client has given up meanwhile.
-        protocol = near.connector and near.connector.buildProtocol(near.getPeer())
+        protocol = client.connector and client.connector.buildProtocol(client.getPeer())
         if protocol is None:
-            near.out.send(RESET)
+            client.out.send(RESET)
         else:
-            near.open(protocol)
+            client.open(protocol)
 
 
 @implementer(IListeningPort)
@@ -218,21 +225,21 @@ class StreamPort:
         """True if the accept queue is full."""
         return self._waiting >= self._backlog
 
-    def welcome(self, end: TcpEndpoint) -> None:
+    def welcome(self, endpoint: TcpEndpoint) -> None:
         """Add a connection to the accept queue, and wake the process."""
         self._waiting += 1
-        end.accepted = end.is_server = True
-        self._machine.ends[end] = None
-        self.reactor.soon(self._accept, end)
+        endpoint.accepted = endpoint.is_server = True
+        self._machine.ends[endpoint] = None
+        self.reactor.soon(self._accept, endpoint)
 
-    def _accept(self, end: TcpEndpoint) -> None:
+    def _accept(self, endpoint: TcpEndpoint) -> None:
         """Hand a queued connection to the protocol factory, or reset it if rejected."""
         self._waiting -= 1
         protocol = None
         if self._machine.tcp.get(self._port) is self:
-            protocol = self._factory.buildProtocol(end.getPeer())
+            protocol = self._factory.buildProtocol(endpoint.getPeer())
         if protocol is None:
-            end.vanish()
-            end.out.send(RESET)
+            endpoint.vanish()
+            endpoint.out.send(RESET)
         else:
-            end.open(protocol)
+            endpoint.open(protocol)

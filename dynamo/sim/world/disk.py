@@ -67,18 +67,18 @@ class SimDisk:
         return succeed(None)
 
     def stop(self) -> Deferred[None]:
-        written = self.writer.stop()
+        writer_stopped = self.writer.stop()
 
-        def end(_: None) -> None:
+        def mark_stopped(_: None) -> None:
             self._ended = True
 
-        return self.chunks.stop().addCallback(lambda _: written).addCallback(end)
+        return self.chunks.stop().addCallback(lambda _: writer_stopped).addCallback(mark_stopped)
 
 
 class SimulatedDrive:
     """The disk of one machine, with its data and injected faults.
 
-    `latency_s` is the range of I/O latency. `is_read` simulates a cold page cache.
+    `latency_s` is the range of I/O latency.
     """
 
     def __init__(
@@ -182,13 +182,15 @@ class SimulatedDrive:
             self._disk.process.resume()
 
     def flip_chunk(
-        self, rng: random.Random, may: Callable[[bytes], bool] = lambda digest: True
+        self, rng: random.Random, is_eligible: Callable[[bytes], bool] = lambda digest: True
     ) -> str | None:
         """Flip a bit in a random chunk whose digest satisfies the given predicate.
 
         Return a description of the bit, or None if no chunk is eligible.
         """
-        digests = sorted(d for d, data in self._shelves.live.items() if data and may(d))
+        digests = sorted(
+            digest for digest, data in self._shelves.live.items() if data and is_eligible(digest)
+        )
         if not digests:
             return None
         digest = rng.choice(digests)
@@ -204,24 +206,26 @@ class SimulatedDrive:
     def flip_record(
         self,
         rng: random.Random,
-        may: Callable[[str, bytes, bytes], bool] = lambda table, row, value: True,
-        rather: Callable[[bytes], bool] = lambda row: True,
+        is_eligible: Callable[[str, bytes, bytes], bool] = lambda table, row, value: True,
+        is_preferred: Callable[[bytes], bool] = lambda row: True,
     ) -> str | None:
         """Flip a bit in a random eligible record, choosing a preferred row if there is one.
 
         Return a description, or None if no record is eligible. Open snapshots are corrupted too.
         """
         tables = self._store.tables
-        places = [
+        candidates = [
             (name, key)
             for name in RECORD_TABLES
             for key in tables[name].keys
-            if tables[name].values[key] and may(name, key, tables[name].values[key])
+            if tables[name].values[key] and is_eligible(name, key, tables[name].values[key])
         ]
-        places = [place for place in places if rather(place[1])] or places
-        if not places:
+        candidates = [
+            candidate for candidate in candidates if is_preferred(candidate[1])
+        ] or candidates
+        if not candidates:
             return None
-        name, key = rng.choice(places)
+        name, key = rng.choice(candidates)
         bit, tables[name].values[key] = _flip(rng, tables[name].values[key])
         self.counts["record_flipped"] += 1
         return f"bit {bit} of the value at {key.hex()} in {name}"
@@ -252,8 +256,8 @@ class SimulatedDrive:
 
     def placed(self, digest: bytes) -> float | None:
         """Return when a chunk was stored, or None if it is not here."""
-        shelves = self._shelves
-        return shelves.placed.get(digest) if digest in shelves.live else None
+        files = self._shelves
+        return files.placed.get(digest) if digest in files.live else None
 
     def watch(self, on_commit: Callable[[Changes], None]) -> None:
         """Call `on_commit` with the changes of each durable commit, even during a crash."""

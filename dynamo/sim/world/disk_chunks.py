@@ -96,8 +96,8 @@ class ChunkFiles:
         self.unlink(chunk)
 
     def sync_names(self, digests: Sequence[bytes]) -> None:
-        for first in sorted({digest[0] for digest in digests}):
-            self.sync(first, self.changes)
+        for directory in sorted({digest[0] for digest in digests}):
+            self.sync(directory, self.changes)
 
     def unlink(self, chunk: StagedChunk) -> None:
         del self.temps[chunk.path]
@@ -112,13 +112,13 @@ class ChunkFiles:
         now = self._seconds()
         if now - self._written_back > WRITEBACK_S:
             self._write_back(now)
-        old = self.live.pop(digest, b"")
+        old_data = self.live.pop(digest, b"")
         self.quarantined.discard(digest)
         if data is not None:
             self.live[digest] = data
             self.placed[digest] = now
             self.flipped.discard(digest)
-        self._live_bytes += len(data or b"") - len(old)
+        self._live_bytes += len(data or b"") - len(old_data)
         self.changes += 1
         change = ChunkChange(self.changes, now, digest, data)
         self.unsynced.setdefault(digest[0], []).append(change)
@@ -126,10 +126,10 @@ class ChunkFiles:
     def sync(self, directory: int, number: int) -> None:
         """Make the changes of one directory durable, up to the one with this number."""
         changes = self.unsynced.pop(directory, [])
-        left = [change for change in changes if change.number > number]
-        if left:
-            self.unsynced[directory] = left
-        for change in changes[: len(changes) - len(left)]:
+        later_changes = [change for change in changes if change.number > number]
+        if later_changes:
+            self.unsynced[directory] = later_changes
+        for change in changes[: len(changes) - len(later_changes)]:
             _apply(self.durable, change)
 
     def crash(self, rng: random.Random, counts: Counter[str]) -> None:
@@ -140,11 +140,11 @@ class ChunkFiles:
             for change in self.unsynced[directory]:
                 by_name.setdefault(change.digest, []).append(change)
             for changes in by_name.values():
-                kept = rng.randint(0, len(changes))
-                for place, change in enumerate(changes):
+                kept_count = rng.randint(0, len(changes))
+                for position, change in enumerate(changes):
                     kind = "chunk" if change.data is not None else "delete"
-                    counts[f"{kind}_{'kept' if place < kept else 'lost'}"] += 1
-                    if place < kept:
+                    counts[f"{kind}_{'kept' if position < kept_count else 'lost'}"] += 1
+                    if position < kept_count:
                         _apply(self.durable, change)
         for name in sorted(self.temps):
             if rng.random() >= TEMP_ODDS:
@@ -156,9 +156,9 @@ class ChunkFiles:
     def replace(self, stored: Mapping[bytes, bytes]) -> None:
         """Durably replace all chunk files with the given ones."""
         stored = dict(stored)
-        for place in (self.durable, self.live):
-            place.clear()
-            place.update(stored)
+        for files in (self.durable, self.live):
+            files.clear()
+            files.update(stored)
         self.unsynced.clear()
         self.quarantined.intersection_update(stored)
         self.placed = dict.fromkeys(stored, self._seconds())
@@ -166,15 +166,15 @@ class ChunkFiles:
 
     def rot(self, digest: bytes, data: bytes) -> None:
         """Simulate bit rot: change a chunk's content without a file system operation."""
-        old = self.live[digest]
+        old_data = self.live[digest]
         self.live[digest] = data
         self.flipped.add(digest)
-        self._live_bytes += len(data) - len(old)
-        if self.durable.get(digest) == old:
+        self._live_bytes += len(data) - len(old_data)
+        if self.durable.get(digest) == old_data:
             self.durable[digest] = data
         # Otherwise the next sync would write the intact bytes again.
         for change in self.unsynced.get(digest[0], []):
-            if change.digest == digest and change.data == old:
+            if change.digest == digest and change.data == old_data:
                 change.data = data
 
     def has(self, digest: bytes) -> bool:
@@ -188,15 +188,15 @@ class ChunkFiles:
     def _write_back(self, now: float) -> None:
         self._written_back = now
         for directory, changes in list(self.unsynced.items()):
-            old = [change.number for change in changes if now - change.when > WRITEBACK_S]
-            if old:
-                self.sync(directory, old[-1])
+            due_numbers = [change.number for change in changes if now - change.when > WRITEBACK_S]
+            if due_numbers:
+                self.sync(directory, due_numbers[-1])
 
 
 class SimChunks:
     """A `Chunks` implementation with a simulated thread pool.
 
-    `room` returns the free bytes: None if unlimited, and negative if the drive is full.
+    `free_space` returns the free bytes: None if unlimited, and negative if the drive is full.
     """
 
     is_doubted = False
@@ -206,13 +206,13 @@ class SimChunks:
     """Simulated drives do not compress."""
 
     def __init__(
-        self, files: ChunkFiles, process: Process, room: Callable[[bool], int | None]
+        self, files: ChunkFiles, process: Process, free_space: Callable[[bool], int | None]
     ) -> None:
         self._shelves = files
         self._process = process
         self.is_complete: Callable[[], bool] = lambda: False
         self.was_complete = False
-        self._room = room
+        self._room = free_space
         self._free = CHUNK_THREADS
         self._open = 0
         self._calls: deque[tuple[Deferred[Any], Call]] = deque()
@@ -244,8 +244,8 @@ class SimChunks:
         return self._staging.find_pending(digests)
 
     def free_bytes(self, *, uses_reserve: bool = False) -> int | None:
-        room = self._room(uses_reserve)
-        return None if room is None else max(room, 0)
+        free_bytes = self._room(uses_reserve)
+        return None if free_bytes is None else max(free_bytes, 0)
 
     def measure(self, digest: bytes) -> ChunkSize:
         size = len(self._shelves.live.get(digest, b""))
@@ -292,11 +292,11 @@ class SimChunks:
 
     def _write(self, digest: bytes, data: bytes, uses_reserve: bool, defers_sync: bool) -> Call:
         verify(digest, data)
-        stored = self._shelves.read(digest)
-        is_intact = stored == data and self._shelves.has(digest)
+        stored_data = self._shelves.read(digest)
+        is_intact = stored_data == data and self._shelves.has(digest)
         if not is_intact and self._staging.get(digest) is None:
             yield from self._stage(digest, data, uses_reserve)
-        if stored is not None or not defers_sync or self._staging.is_full:
+        if stored_data is not None or not defers_sync or self._staging.is_full:
             yield from self._flush(digest)
         else:
             self._process.later(OVERDUE_S, partial(self._flush_overdue, digest))
@@ -304,17 +304,17 @@ class SimChunks:
     def _stage(self, digest: bytes, data: bytes, uses_reserve: bool) -> Call:
         growth = len(data) - len(self._shelves.live.get(digest, b""))
         self._check_free_space(growth, uses_reserve)
-        temp = f"{digest.hex()}.{next(self._temps)}"
-        temps = self._shelves.temps
-        temps[temp] = None
+        temp_name = f"{digest.hex()}.{next(self._temps)}"
+        temp_files = self._shelves.temps
+        temp_files[temp_name] = None
         yield self._process.pace.draw()
         try:
             self._check_free_space(growth, uses_reserve)
         except StorageFull:
-            del temps[temp]
+            del temp_files[temp_name]
             raise
-        temps[temp] = data
-        self._staging.add(StagedChunk(digest, temp, len(data)), None)
+        temp_files[temp_name] = data
+        self._staging.add(StagedChunk(digest, temp_name, len(data)), None)
 
     def _flush(self, *digests: bytes) -> Call:
         """Flush pending chunks. Time passes before each step, so faults can strike there."""
@@ -339,15 +339,19 @@ class SimChunks:
         self._shelves.quarantined.remove(digest)
         return data[start:stop]
 
-    def _names(self, first: int) -> Call:
+    def _names(self, first_byte: int) -> Call:
         yield self._process.pace.draw()
-        if first == IN_QUARANTINE:
+        if first_byte == IN_QUARANTINE:
             return sorted(self._shelves.quarantined)
-        return sorted(d for d in self._shelves.live if d[0] == first and self._shelves.has(d))
+        return sorted(
+            digest
+            for digest in self._shelves.live
+            if digest[0] == first_byte and self._shelves.has(digest)
+        )
 
     def _check_free_space(self, size: int, uses_reserve: bool) -> None:
-        room = self._room(uses_reserve)
-        if room is not None and room < size:
+        free_bytes = self._room(uses_reserve)
+        if free_bytes is not None and free_bytes < size:
             raise StorageFull
 
     def _check_alive(self) -> None:
@@ -359,11 +363,11 @@ class SimChunks:
     def _give(self, call: Call) -> Deferred[Any]:
         if self._process.dead or self._stopped is not None:
             return self._process.never()
-        answer: Deferred[Any] = Deferred()
+        deferred: Deferred[Any] = Deferred()
         self._open += 1
-        self._calls.append((answer, call))
+        self._calls.append((deferred, call))
         self._begin()
-        return answer
+        return deferred
 
     def _begin(self) -> None:
         while self._free and self._calls:
@@ -372,21 +376,21 @@ class SimChunks:
                 self._process.pace.wake(), partial(self._resume, *self._calls.popleft())
             )
 
-    def _resume(self, answer: Deferred[Any], call: Call) -> None:
+    def _resume(self, deferred: Deferred[Any], call: Call) -> None:
         result: Any
         try:
-            self._process.later(next(call), partial(self._resume, answer, call))
+            self._process.later(next(call), partial(self._resume, deferred, call))
             return
-        except StopIteration as end:
-            result = end.value
+        except StopIteration as stop:
+            result = stop.value
         except Exception:
             result = Failure()
         self._free += 1
         self._begin()
-        self._process.later(self._process.pace.wake(), partial(self._answer, answer, result))
+        self._process.later(self._process.pace.wake(), partial(self._answer, deferred, result))
 
-    def _answer(self, answer: Deferred[Any], result: Any) -> None:
-        answer.callback(result)  # A `Failure` goes to the errbacks.
+    def _answer(self, deferred: Deferred[Any], result: Any) -> None:
+        deferred.callback(result)  # A `Failure` goes to the errbacks.
         self._open -= 1
         self._check_stopped()
 
@@ -396,8 +400,8 @@ class SimChunks:
             self._stopped.callback(None)
 
 
-def _apply(stored: dict[bytes, bytes], change: ChunkChange) -> None:
+def _apply(files: dict[bytes, bytes], change: ChunkChange) -> None:
     if change.data is None:
-        stored.pop(change.digest, None)
+        files.pop(change.digest, None)
     else:
-        stored[change.digest] = change.data
+        files[change.digest] = change.data

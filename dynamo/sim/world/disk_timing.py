@@ -71,10 +71,10 @@ class DiskLatency:
 class Process:
     """The simulated threads of one node process, until it ends or dies."""
 
-    def __init__(self, pace: DiskLatency, limbo: list[Any]) -> None:
-        self.pace = pace
+    def __init__(self, latency: DiskLatency, dead_references: list[Any]) -> None:
+        self.pace = latency
         self.dead = False
-        self._limbo = limbo
+        self._limbo = dead_references
         self._parked: list[Callable[[], None]] = []
 
     def later(self, delay: float, step: Callable[[], None]) -> None:
@@ -90,15 +90,15 @@ class Process:
 
     def resume(self) -> None:
         """Run the steps that fell due while the disk was stalled, in their order."""
-        parked, self._parked = self._parked, []
-        for step in parked:
+        steps, self._parked = self._parked, []
+        for step in steps:
             self.pace.scheduler.callLater(0, self._take, step)
 
     def never(self) -> Deferred[Any]:
         """Return a Deferred that never fires, for a caller in a dead process."""
-        answer: Deferred[Any] = Deferred()
-        self._limbo.append(answer)
-        return answer
+        deferred: Deferred[Any] = Deferred()
+        self._limbo.append(deferred)
+        return deferred
 
     def _take(self, step: Callable[[], None]) -> None:
         if self.dead:
@@ -128,9 +128,9 @@ class SimPreloader(Preloader):
     def _read(self, call: Callable[[], T], /) -> Deferred[T]:
         if self._process.dead:
             return self._process.never()
-        answer: Deferred[T] = Deferred()
-        self._process.read_memory(lambda: run_here(call).chainDeferred(answer))
-        return answer
+        deferred: Deferred[T] = Deferred()
+        self._process.read_memory(lambda: run_here(call).chainDeferred(deferred))
+        return deferred
 
 
 class SimWriter:
@@ -161,12 +161,12 @@ class SimWriter:
             return self._process.never()
         if self._stopped is not None:
             return fail(NotReady("The writer thread has stopped."))
-        answer: Deferred[T] = Deferred()
-        self._calls.append((answer, call))
+        deferred: Deferred[T] = Deferred()
+        self._calls.append((deferred, call))
         if not self._working:
             self._working = True
             self._process.later(self._pace.wake(), self._work)
-        return answer
+        return deferred
 
     def stop(self) -> Deferred[None]:
         """Reject new calls. The Deferred fires when the queued ones have completed."""
@@ -179,14 +179,14 @@ class SimWriter:
 
     def synced(self) -> float:
         """Return how much of the current sync is done, from 0 to 1."""
-        whole = self._sync_ends - self._sync_began
-        gone = self._pace.scheduler.seconds() - self._sync_began
-        return 1.0 if gone >= whole else gone / whole
+        duration_s = self._sync_ends - self._sync_began
+        elapsed_s = self._pace.scheduler.seconds() - self._sync_began
+        return 1.0 if elapsed_s >= duration_s else elapsed_s / duration_s
 
     def _work(self) -> None:
         """Run calls until one of them needs a sync."""
         while self._calls:
-            answer, call = self._calls.popleft()
+            deferred, call = self._calls.popleft()
             self._engine.hold()
             result: Any
             try:
@@ -197,17 +197,17 @@ class SimWriter:
                 latency = self._pace.draw()
                 self._sync_began = self._pace.scheduler.seconds()
                 self._sync_ends = self._sync_began + latency * self._pace.slow
-                self._process.later(latency, partial(self._sync, answer, result))
+                self._process.later(latency, partial(self._sync, deferred, result))
                 return
-            self._end(answer, result)
+            self._end(deferred, result)
         self._working = False
 
-    def _sync(self, answer: Deferred[Any], result: Any) -> None:
-        self._end(answer, result)
+    def _sync(self, deferred: Deferred[Any], result: Any) -> None:
+        self._end(deferred, result)
         self._work()
 
-    def _end(self, answer: Deferred[Any], result: Any) -> None:
-        self._ended.append((answer, result))
+    def _end(self, deferred: Deferred[Any], result: Any) -> None:
+        self._ended.append((deferred, result))
         if not self._waking:
             self._waking = True
             self._process.later(self._pace.wake(), self._deliver)
@@ -216,11 +216,11 @@ class SimWriter:
     def _deliver(self) -> None:
         self._waking = False
         while self._ended and not self._process.dead:
-            answer, result = self._ended.popleft()
-            answer.callback(result)  # A `Failure` goes to the errbacks.
+            deferred, result = self._ended.popleft()
+            deferred.callback(result)  # A `Failure` goes to the errbacks.
         self._check_stopped()
 
     def _check_stopped(self) -> None:
-        idle = not (self._working or self._waking)
-        if idle and self._stopped is not None and not self._stopped.called:
+        is_idle = not (self._working or self._waking)
+        if is_idle and self._stopped is not None and not self._stopped.called:
             self._stopped.callback(None)

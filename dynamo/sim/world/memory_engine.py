@@ -22,20 +22,20 @@ from dynamo.sim.world.memory_tables import (
 class SimEngine(DriveReader):
     """An `Engine` on an in-memory `Store`.
 
-    The callback `room` returns the free bytes, or None if unlimited. A negative value means a full
-    disk: only jobs that free space run, and they may change rows only if `has_reserve()` is true.
-    After `hold()`, the next commit is neither visible nor durable until `settle()`.
+    `free_space()` returns the free bytes, or None if unlimited. A negative value means a full disk:
+    only jobs that free space run, and they may change rows only if `has_reserve()` is true.
+    After `hold_commit()`, the next commit is neither visible nor durable until `publish_commit()`.
     """
 
     def __init__(
         self,
         store: Store,
-        room: Callable[[], int | None],
+        free_space: Callable[[], int | None],
         has_reserve: Callable[[], bool] = lambda: True,
     ) -> None:
         self._store = store
         self._has_reserve = has_reserve
-        self._room = room
+        self._room = free_space
         self._holding = False
         self._changes: ChangedRows | None = None
         self._loaded: set[tuple[str, bytes]] = set()
@@ -81,8 +81,8 @@ class SimEngine(DriveReader):
         """Publish the prepared commit, if there is one."""
         self._holding = False
         if self.owed is not None:
-            owed, self.owed = self.owed, None
-            self._store.publish(owed)
+            changes, self.owed = self.owed, None
+            self._store.publish(changes)
 
     # Rows count as uncached until `load`, so that the preloading code is exercised.
 
@@ -118,14 +118,14 @@ class SimEngine(DriveReader):
             # An earlier commit in the same call has returned, so it must be durable.
             self.settle()
             self.hold()
-        growing = not all(map(is_freeing, jobs))
-        room = self._room() if growing or not self._has_reserve() else None
-        if growing and room is not None and room < 0:
+        is_growing = not all(map(is_freeing, jobs))
+        free_bytes = self._room() if is_growing or not self._has_reserve() else None
+        if is_growing and free_bytes is not None and free_bytes < 0:
             raise StorageFull
         transaction = MemoryTransaction(self._store.tables)
         outcomes = [transaction.run(job, self._changes) for job in jobs]
         if transaction.changed:
-            if room is not None and (room < 0 or transaction.growth() > room):
+            if free_bytes is not None and (free_bytes < 0 or transaction.growth() > free_bytes):
                 raise StorageFull
             self.owed = transaction.changes
             if not self._holding:

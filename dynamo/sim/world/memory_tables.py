@@ -33,15 +33,15 @@ class Table:
 
     def set(self, key: bytes, value: bytes | None) -> None:
         """Store `value`, or delete the key if `value` is None."""
-        old = self.values.get(key)
-        if old is not None:
-            self.bytes_used -= len(key) + len(old)
+        old_value = self.values.get(key)
+        if old_value is not None:
+            self.bytes_used -= len(key) + len(old_value)
         if value is not None:
             self.bytes_used += len(key) + len(value)
             self.values[key] = value
-            if old is None:
+            if old_value is None:
                 insort(self.keys, key)
-        elif old is not None:
+        elif old_value is not None:
             del self.values[key]
             del self.keys[bisect_left(self.keys, key)]
 
@@ -53,8 +53,11 @@ class Table:
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yield the rows in [start, stop), overlaid with `rows`. Safe against concurrent writes."""
         while True:
-            at = bisect_left(self.keys, start)
-            key = min([*self.keys[at : at + 1], *(k for k in rows if k >= start)], default=None)
+            position = bisect_left(self.keys, start)
+            key = min(
+                [*self.keys[position : position + 1], *(k for k in rows if k >= start)],
+                default=None,
+            )
             if key is None or (stop is not None and key >= stop):
                 return
             value = rows[key] if key in rows else self.values[key]
@@ -86,15 +89,15 @@ class MemoryTransaction(JournaledTransaction):
         for table, changes in self.changes.items():
             values = self._tables[table].values
             for key, value in changes.items():
-                old = values.get(key)
+                old_value = values.get(key)
                 total += 0 if value is None else len(key) + len(value)
-                total -= 0 if old is None else len(key) + len(old)
+                total -= 0 if old_value is None else len(key) + len(old_value)
         return total
 
     def _replace(self, table: str, key: bytes, value: bytes | None) -> bytes | None:
-        old = self.get(table, key)
+        old_value = self.get(table, key)
         self.changes[table][key] = value
-        return old
+        return old_value
 
 
 class Store:
@@ -111,16 +114,16 @@ class Store:
         while self._views and self._views[-1]() is None:
             self._views.pop()
         # Readers share a snapshot until the next commit.
-        newest = self._views[-1]() if self._views else None
-        if newest is None or not newest.shows(self.tables, reader):
-            newest = StoreView(self.tables, reader)
-            self._views.append(weakref.ref(newest))
-        return newest
+        newest_view = self._views[-1]() if self._views else None
+        if newest_view is None or not newest_view.shows(self.tables, reader):
+            newest_view = StoreView(self.tables, reader)
+            self._views.append(weakref.ref(newest_view))
+        return newest_view
 
     def publish(self, changes: dict[str, Rows]) -> None:
         """Apply the changes of a commit. From now on they are visible and durable."""
-        self._views = [watched for watched in self._views if watched() is not None]
-        views = [view for watched in self._views if (view := watched()) is not None]
+        self._views = [view_ref for view_ref in self._views if view_ref() is not None]
+        views = [view for view_ref in self._views if (view := view_ref()) is not None]
         self.number += 1
         diff = None if self.on_commit is None else _diff(self.tables, changes)
         for name, rows in changes.items():
@@ -165,18 +168,20 @@ class StoreView:
     def scan(
         self, table: str, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        held = self._tables[table]
-        at = bisect_left(held.keys, start)
+        live_table = self._tables[table]
+        position = bisect_left(live_table.keys, start)
         while table not in self.replaced:
             self._check_open()
-            if at >= len(held.keys) or (stop is not None and held.keys[at] >= stop):
+            if position >= len(live_table.keys) or (
+                stop is not None and live_table.keys[position] >= stop
+            ):
                 return
-            key = held.keys[at]
-            yield key, held.values[key]
-            at = at + 1
+            key = live_table.keys[position]
+            yield key, live_table.values[key]
+            position = position + 1
             start = key + b"\0"
-        # A commit has changed the table, so `at` may point to another row now.
-        for row in held.scan_below(self.replaced[table], start, stop):
+        # A commit has changed the table, so `position` may point to another row now.
+        for row in live_table.scan_below(self.replaced[table], start, stop):
             self._check_open()
             yield row
 
@@ -190,9 +195,9 @@ class StoreView:
     def keep(self, name: str, table: Table, rows: Rows) -> None:
         """Save the old values of the rows that a commit is about to replace."""
         if self._tables.get(name) is table:
-            kept = self.replaced.setdefault(name, {})
+            old_rows = self.replaced.setdefault(name, {})
             for key in rows:
-                kept.setdefault(key, table.values.get(key))
+                old_rows.setdefault(key, table.values.get(key))
 
     def _check_open(self) -> None:
         if self.reader.closed:
@@ -204,9 +209,11 @@ def _diff(tables: dict[str, Table], changes: dict[str, Rows]) -> Changes:
     diff: Changes = {}
     for name, rows in changes.items():
         values = tables[name].values
-        differing = {
-            key: (old, value) for key, value in rows.items() if (old := values.get(key)) != value
+        changed_rows = {
+            key: (old_value, value)
+            for key, value in rows.items()
+            if (old_value := values.get(key)) != value
         }
-        if differing:
-            diff[name] = differing
+        if changed_rows:
+            diff[name] = changed_rows
     return diff

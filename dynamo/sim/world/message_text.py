@@ -20,8 +20,8 @@ def datagram_text(packet: bytes) -> str:
     """Return the kind, size and checksum of a gossip datagram."""
     try:
         kind = KINDS[type(_codec.decode(packet))]
-    except BadDatagram as bad:
-        kind = f"bad ({bad.reason})"
+    except BadDatagram as error:
+        kind = f"bad ({error.reason})"
     return f"{kind} {len(packet)} B {zlib.crc32(packet):08x}"
 
 
@@ -36,8 +36,8 @@ def stream_text(data: bytes) -> str:
     line, _, _ = data.partition(b"\r\n")
     # The segment may end between the carriage return and the line feed.
     text = line.removesuffix(b"\r").decode("ascii", "replace").removesuffix(" HTTP/1.1")
-    _, found, body = data.partition(b"\r\n\r\n")
-    if found and line.startswith(b"POST /peer/ops"):
+    _, separator, body = data.partition(b"\r\n\r\n")
+    if separator and line.startswith(b"POST /peer/ops"):
         text += " " + _operations(body)
     return f"{text} {len(data)} B {zlib.crc32(data):08x}"
 

@@ -43,8 +43,8 @@ class MonitoredDrive(SimulatedDrive):
 
     @property
     def bytes_free(self) -> int:
-        free = self.room()
-        return AMPLE_BYTES if free is None else free
+        free_bytes = self.room()
+        return AMPLE_BYTES if free_bytes is None else free_bytes
 
     @property
     def is_full(self) -> bool:
@@ -58,8 +58,8 @@ class MonitoredDrive(SimulatedDrive):
 
     def measure_space(self) -> DiskSpace:
         """Return the space as a file system reports it, which includes the node's reserve."""
-        free = RESERVE_BYTES + self.bytes_free
-        return DiskSpace(free + self.bytes_used, free, self.name)
+        free_bytes = RESERVE_BYTES + self.bytes_free
+        return DiskSpace(free_bytes + self.bytes_used, free_bytes, self.name)
 
     def end_read_errors(self) -> None:
         self.unreadable.clear()

@@ -118,10 +118,10 @@ class Machine:
         self.paused = False
         now = self.network.schedule.now
         # During the pause, a call may have been cancelled, rescheduled or queued twice.
-        held = [c for c in dict.fromkeys(self._held) if c.due and c.getTime() <= now]
+        due_calls = [c for c in dict.fromkeys(self._held) if c.due and c.getTime() <= now]
         self._held.clear()
         timers_first = self.network.rng.random() >= READS_FIRST
-        for call in sorted(held, key=lambda call: call.timed != timers_first):
+        for call in sorted(due_calls, key=lambda call: call.timed != timers_first):
             call.move(now)
 
     def end_process(self) -> None:
@@ -166,8 +166,8 @@ class SocketOwner(Protocol):
     machine: Machine
     dead: bool
 
-    def soon(self, act: Callable[..., Any], *arguments: Any) -> None:
-        """Schedule `act` as a socket event in the next reactor iteration."""
+    def soon(self, func: Callable[..., Any], *arguments: Any) -> None:
+        """Schedule `func` as a socket event in the next reactor iteration."""
 
 
 class Network:
@@ -182,64 +182,64 @@ class Network:
         self._paths: dict[tuple[str, str], Link] = {}
 
     def machine(self, name: str, ip: str) -> Machine:
-        made = self.machines[ip] = Machine(self, name, ip)
+        machine = self.machines[ip] = Machine(self, name, ip)
         self.names[name] = ip
-        return made
+        return machine
 
-    def path(self, here: str, there: str) -> Link:
-        found = self._paths.get((here, there))
-        if found is None:
-            found = Link(
+    def path(self, source_ip: str, destination_ip: str) -> Link:
+        link = self._paths.get((source_ip, destination_ip))
+        if link is None:
+            link = Link(
                 latency=self.rng.uniform(0.0001, 0.001),
                 jitter=self.rng.uniform(0.0, 0.0005),
                 bandwidth=125e6,
             )
-            self._paths[here, there] = found
-        return found
+            self._paths[source_ip, destination_ip] = link
+        return link
 
-    def paths(self, here: Iterable[str], there: Iterable[str]) -> list[Link]:
-        """Return all links from an address in `here` to another address in `there`."""
-        ends = list(there)
-        return [self.path(a, b) for a in here for b in ends if a != b]
+    def paths(self, sources: Iterable[str], destinations: Iterable[str]) -> list[Link]:
+        """Return all links from an address in `sources` to another address in `destinations`."""
+        destination_ips = list(destinations)
+        return [self.path(a, b) for a in sources for b in destination_ips if a != b]
 
-    def paths_both_ways(self, here: Sequence[str], there: Sequence[str]) -> list[Link]:
-        return self.paths(here, there) + self.paths(there, here)
+    def paths_both_ways(self, side_a: Sequence[str], side_b: Sequence[str]) -> list[Link]:
+        return self.paths(side_a, side_b) + self.paths(side_b, side_a)
 
     def open(self, path: Link) -> None:
         """Unblock a link, and deliver its pending data."""
         path.cut = path.holding = path.stalled = False
         self.let_go(path)
-        waiting, path.waiting = path.waiting, {}
-        for pipe in waiting:
+        pipes, path.waiting = path.waiting, {}
+        for pipe in pipes:
             pipe.go_on(self.rng.uniform(0.0, RETRANSMIT_S))
 
-    def hold(self, path: Link, arrive: Callable[[], None]) -> None:
+    def hold(self, path: Link, deliver: Callable[[], None]) -> None:
         """Buffer a packet on a link, or drop it if the buffer is full."""
         if len(path.held) < HELD_MAX:
-            path.held.append(arrive)
+            path.held.append(deliver)
 
     def let_go(self, path: Link) -> None:
         """Deliver a link's buffered packets in order."""
-        held, path.held = path.held, []
-        at = self.delay(path) if held else 0.0
-        for number, arrive in enumerate(held):
-            self.later(at + number * PACKET_S, arrive)
+        packets, path.held = path.held, []
+        delay_s = self.delay(path) if packets else 0.0
+        for number, deliver in enumerate(packets):
+            self.later(delay_s + number * PACKET_S, deliver)
 
     def power_on(self, machine: Machine) -> None:
         """Power a machine on, and deliver pending TCP data over its unblocked links."""
         machine.up = True
-        for (_, there), path in self._paths.items():
-            if there == machine.ip and not path.cut and not path.stalled:
+        for (_, destination_ip), path in self._paths.items():
+            if destination_ip == machine.ip and not path.cut and not path.stalled:
                 self.open(path)
 
     def delay(self, path: Link) -> float:
         """Return a random one-way packet delay, in seconds."""
         return path.latency + path.jitter * self.rng.random()
 
-    def between(self, here: Machine, there: Machine) -> list[Any]:
-        """Return the local endpoints of all connections between `here` and `there`."""
-        return [end for end in here.ends if end.far_machine is there]
+    def between(self, local: Machine, remote: Machine) -> list[Any]:
+        """Return the local endpoints of all connections between `local` and `remote`."""
+        return [endpoint for endpoint in local.ends if endpoint.far_machine is remote]
 
-    def later(self, seconds: float, act: Callable[..., Any], *arguments: Any) -> Call:
+    def later(self, seconds: float, func: Callable[..., Any], *arguments: Any) -> Call:
         """Schedule a network event, which is unaffected by paused or dead machines."""
-        return self.schedule.call(seconds, None, act, arguments)
+        return self.schedule.call(seconds, None, func, arguments)

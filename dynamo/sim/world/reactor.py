@@ -30,13 +30,13 @@ current: list[str] = [""]
 
 def take_turn(machine: Machine, call: Call) -> None:
     """Run a call in the context of `machine`, logging exceptions as a real reactor does."""
-    before, current[0] = current[0], machine.name
+    previous_name, current[0] = current[0], machine.name
     try:
         call.act(*call.arguments, **call.keywords)
     except Exception:
         log.failure("Unhandled error in an event")
     finally:
-        current[0] = before
+        current[0] = previous_name
 
 
 class Threads:
@@ -49,8 +49,8 @@ class Threads:
     def seconds(self) -> float:
         return self._schedule.now
 
-    def callLater(self, delay: float, act: Callable[..., Any], /, *arguments: Any) -> Call:
-        return self._schedule.call(delay, self, act, arguments)
+    def callLater(self, delay: float, func: Callable[..., Any], /, *arguments: Any) -> Call:
+        return self._schedule.call(delay, self, func, arguments)
 
     def perform(self, call: Call) -> None:
         """Run a call that is due. If the process is paused, the call waits."""
@@ -111,19 +111,21 @@ class Reactor:
     def seconds(self) -> float:
         return self._schedule.now
 
-    def callLater(self, delay: float, callable: Callable[..., Any], *a: Any, **kw: Any) -> Call:
+    def callLater(
+        self, delay: float, callable: Callable[..., Any], *args: Any, **kwargs: Any
+    ) -> Call:
         assert delay >= 0, f"a delay of {delay} s"
-        return self._schedule.call(delay, self, callable, a, kw)
+        return self._schedule.call(delay, self, callable, args, kwargs)
 
-    def soon(self, act: Callable[..., Any], *arguments: Any) -> None:
-        """Schedule `act` as a socket event in the next reactor iteration."""
-        self._schedule.call(0.0, self, act, arguments).timed = False
+    def soon(self, func: Callable[..., Any], *arguments: Any) -> None:
+        """Schedule `func` as a socket event in the next reactor iteration."""
+        self._schedule.call(0.0, self, func, arguments).timed = False
 
     def getDelayedCalls(self) -> list[Call]:
         raise NotImplementedError("The simulated reactor cannot list its delayed calls.")
 
-    def callFromThread(self, callable: Callable[..., Any], *a: Any, **kw: Any) -> None:
-        self._schedule.call(0.0, self, callable, a, kw)
+    def callFromThread(self, callable: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
+        self._schedule.call(0.0, self, callable, args, kwargs)
 
     def perform(self, call: Call) -> None:
         """Run a call that is due. If the process is paused or busy, the call waits."""
@@ -138,25 +140,25 @@ class Reactor:
     def listenTCP(self, port: int, factory: Any, backlog: int = 50, interface: str = "") -> Any:
         if port in self.machine.tcp:
             raise CannotListenError(interface, port, OSError("Address already in use"))
-        made = StreamPort(self, port, factory, backlog)
-        made.startListening()
-        return made
+        stream_port = StreamPort(self, port, factory, backlog)
+        stream_port.startListening()
+        return stream_port
 
     def connectTCP(
         self, host: str, port: int, factory: Any, timeout: float = 30.0, bindAddress: Any = None
     ) -> Connector:
-        made = Connector(self, host, port, factory, timeout)
-        made.connect()
-        return made
+        connector = Connector(self, host, port, factory, timeout)
+        connector.connect()
+        return connector
 
     def listenUDP(
         self, port: int, protocol: Any, interface: str = "", maxPacketSize: int = 8192
     ) -> DatagramPort:
         if port in self.machine.udp:
             raise CannotListenError(interface, port, OSError("Address already in use"))
-        made = DatagramPort(self, port, protocol)
-        made.startListening()
-        return made
+        datagram_port = DatagramPort(self, port, protocol)
+        datagram_port.startListening()
+        return datagram_port
 
     @property
     def nameResolver(self) -> MachineNames:

@@ -50,7 +50,7 @@ class Call:
         schedule: Schedule,
         time: float,
         owner: Any,
-        act: Callable[..., Any],
+        func: Callable[..., Any],
         arguments: tuple[Any, ...],
         keywords: dict[str, Any],
     ) -> None:
@@ -63,7 +63,7 @@ class Call:
         """True for a timer, False for a socket event."""
         self.owner = owner
         """The process whose `perform` method runs the call; None for the simulator's own calls."""
-        self.act = act
+        self.act = func
         self.arguments = arguments
         self.keywords = keywords
 
@@ -112,24 +112,23 @@ class Schedule:
     def seconds(self) -> float:
         return self.now
 
-    def callLater(self, delay: float, act: Callable[..., Any], *a: Any, **kw: Any) -> Call:
+    def callLater(self, delay: float, func: Callable[..., Any], *args: Any, **kwargs: Any) -> Call:
         """Schedule a call of the simulator itself. It also runs if machines are paused or dead."""
-        return self.call(delay, None, act, a, kw)
+        return self.call(delay, None, func, args, kwargs)
 
     def call(
         self,
         delay: float,
         owner: Any,
-        act: Callable[..., Any],
+        func: Callable[..., Any],
         arguments: tuple[Any, ...] = (),
         keywords: dict[str, Any] | None = None,
     ) -> Call:
-        """Schedule `act` to run in `delay` seconds. If there is an owner, `owner.perform(call)`
-        runs it."""
+        """Schedule `func` to run in `delay` seconds, through `owner.perform` if it has an owner."""
         time = self.now + delay
-        made = Call(self, time, owner, act, arguments, keywords or {})
-        heappush(self._heap, (time, next(self._numbers), made))
-        return made
+        call = Call(self, time, owner, func, arguments, keywords or {})
+        heappush(self._heap, (time, next(self._numbers), call))
+        return call
 
     def put(self, call: Call) -> None:
         """Enqueue a rescheduled call. Its old heap entry becomes stale."""
@@ -140,7 +139,9 @@ class Schedule:
         call.act = call.arguments = call.keywords = None  # type: ignore[assignment]
         self._debris += 1
         if self._debris > CANCELLED_MIN and self._debris * 2 > len(self._heap):
-            self._heap = [e for e in self._heap if e[2].due and e[2].getTime() == e[0]]
+            self._heap = [
+                entry for entry in self._heap if entry[2].due and entry[2].getTime() == entry[0]
+            ]
             heapify(self._heap)
             self._debris = 0
 
@@ -152,38 +153,38 @@ class Schedule:
             if call.owner is owner and call.due and call.getTime() == time
         ]
 
-    def run_until(self, end: float) -> None:
-        """Run all calls that are due by `end`. Then set the time to `end`."""
-        while self._heap and self._heap[0][0] <= end:
+    def run_until(self, deadline: float) -> None:
+        """Run all calls that are due by `deadline`. Then set the time to `deadline`."""
+        while self._heap and self._heap[0][0] <= deadline:
             self._step()
-        self.now = max(self.now, end)
+        self.now = max(self.now, deadline)
 
-    def run_while(self, wanted: Callable[[], bool], end: float) -> bool:
-        """Run calls as long as `wanted()` returns True, but not beyond the time `end`.
+    def run_while(self, condition: Callable[[], bool], deadline: float) -> bool:
+        """Run calls as long as `condition()` returns True, but not beyond the time `deadline`.
 
         Return False if the time ran out.
         """
-        while wanted():
-            if not self._heap or self._heap[0][0] > end:
-                self.now = max(self.now, end)
+        while condition():
+            if not self._heap or self._heap[0][0] > deadline:
+                self.now = max(self.now, deadline)
                 return False
             self._step()
         return True
 
     def wait(self, work: Deferred[T] | Coroutine[Any, Any, T]) -> T:
         """Run calls until `work` has ended. Return its result, or raise its error."""
-        got: list[Any] = []
-        ensureDeferred(work).addBoth(got.append)
-        if not self.run_while(lambda: not got, self.now + WAIT_MAX_S):
+        results: list[Any] = []
+        ensureDeferred(work).addBoth(results.append)
+        if not self.run_while(lambda: not results, self.now + WAIT_MAX_S):
             raise TimeoutError(f"No result after {WAIT_MAX_S:g} simulated seconds.")
-        if isinstance(got[0], Failure):
-            got[0].raiseException()
-        result: T = got[0]
+        if isinstance(results[0], Failure):
+            results[0].raiseException()
+        result: T = results[0]
         return result
 
     def spawn(self, work: Deferred[Any] | Coroutine[Any, Any, Any]) -> None:
         """Run `work` in the background. An error in it is a simulator bug, and aborts the run."""
-        ensureDeferred(work).addErrback(lambda f: self.callLater(0.0, f.raiseException))
+        ensureDeferred(work).addErrback(lambda failure: self.callLater(0.0, failure.raiseException))
 
     def _step(self) -> None:
         time, _, call = heappop(self._heap)
@@ -219,7 +220,8 @@ class WallClock:
 
     def jump(self, seconds: float) -> None:
         """Step the clock by `seconds`, which may be negative."""
-        self._set_to, self._set_at = self() + seconds, self._schedule.now
+        self._set_to = self() + seconds
+        self._set_at = self._schedule.now
 
     def drift(self, rate: float) -> None:
         """Set the drift rate, in seconds per second."""

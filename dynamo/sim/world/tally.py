@@ -28,7 +28,7 @@ class Tally:
         """Count passed checks of an invariant."""
         self.exercised[invariant] += times
 
-    def broken(self, invariant: str, at: float, text: str) -> None:
+    def broken(self, invariant: str, at: float, message: str) -> None:
         """Record a violation. `at` is in virtual seconds since the start of the run."""
         self.exercised[invariant] += 1
-        self.violations.append(Violation(invariant, at, text))
+        self.violations.append(Violation(invariant, at, message))

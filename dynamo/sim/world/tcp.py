@@ -39,13 +39,15 @@ class TcpEndpoint:
     out: Pipe
     """The outgoing byte stream."""
 
-    def __init__(self, reactor: SocketOwner, here: IPv4Address, there: IPv4Address) -> None:
+    def __init__(
+        self, reactor: SocketOwner, local_address: IPv4Address, peer_address: IPv4Address
+    ) -> None:
         self.reactor = reactor
         self.machine: Machine = reactor.machine
         self.network = self.machine.network
-        self.far_machine = self.network.machines[there.host]
-        self._here = here
-        self._there = there
+        self.far_machine = self.network.machines[peer_address.host]
+        self._here = local_address
+        self._there = peer_address
         self.protocol: Any = None
         self.connector: Any = None
         self.connected = False
@@ -68,9 +70,9 @@ class TcpEndpoint:
 
     # Connection lifecycle.
 
-    def join(self, far: TcpEndpoint) -> None:
-        self.far = far
-        self.out = Pipe(self.network, self, far)
+    def join(self, peer: TcpEndpoint) -> None:
+        self.far = peer
+        self.out = Pipe(self.network, self, peer)
 
     def open(self, protocol: Any) -> None:
         self.connected = True
@@ -111,10 +113,10 @@ class TcpEndpoint:
         if producer is not None:
             producer.stopProducing()
         if self.network.trace.on:
-            here = self._here
-            there = self._there
-            text = f"tcp {here.host}:{here.port}-{there.host}:{there.port} is over for this side"
-            self.network.trace.add(self.machine.name, f"{text}: {type(error).__name__}")
+            local = self._here
+            peer = self._there
+            message = f"tcp {local.host}:{local.port}-{peer.host}:{peer.port} is over for this side"
+            self.network.trace.add(self.machine.name, f"{message}: {type(error).__name__}")
         # Twisted also informs the protocol first, and then the connector.
         connector = self.connector
         self.protocol.connectionLost(reason)
@@ -141,27 +143,27 @@ class TcpEndpoint:
         self.unread += len(data)
         self._take(data)
 
-    def marked(self, mark: object) -> None:
+    def marked(self, flag: object) -> None:
         """Receive the end of the stream (`FIN`) or a reset (`RESET`)."""
-        if mark is RESET and self.connected and not self._reading:
+        if flag is RESET and self.connected and not self._reading:
             # The protocol has paused reading. It learns of the reset at once and loses the unread
             # bytes.
             self._inbox.clear()
             self.lost(ConnectionLost())
         else:
-            self._was_reset = self._was_reset or mark is RESET
+            self._was_reset = self._was_reset or flag is RESET
             self._take(FIN)
 
-    def _take(self, what: Any) -> None:
+    def _take(self, segment: Any) -> None:
         if not self.connected and (not self.accepted or self.reactor.dead):
             # The connection no longer exists. A FIN needs no reset.
-            if what is not FIN:
+            if segment is not FIN:
                 self._refuse()
             return
-        if self.network.trace.on and isinstance(what, bytes):
-            text = f"tcp < {self.far_machine.name} {stream_text(what)}"
-            self.network.trace.add(self.machine.name, text)
-        self._inbox.append(what)
+        if self.network.trace.on and isinstance(segment, bytes):
+            message = f"tcp < {self.far_machine.name} {stream_text(segment)}"
+            self.network.trace.add(self.machine.name, message)
+        self._inbox.append(segment)
         if self.connected and self._reading and len(self._inbox) == 1:
             self.reactor.soon(self._read)
 
@@ -172,47 +174,48 @@ class TcpEndpoint:
             self.out.send(RESET)
 
     def _read(self) -> None:
-        given = False
+        has_delivered = False
         while self._inbox and self._reading and self.connected:
-            what = self._inbox[0]
-            if given and what is FIN:
+            segment = self._inbox[0]
+            if has_delivered and segment is FIN:
                 # A real reactor sees EOF only in its next poll, after the calls that the data
                 # triggered.
                 self.reactor.soon(self._read)
                 return
-            if what is FIN:
+            if segment is FIN:
                 self._inbox.pop(0)
                 self._far_closed()
                 continue
-            if len(what) > READ_BYTES:
+            if len(segment) > READ_BYTES:
                 # A memoryview avoids repeatedly copying the remainder.
-                view = memoryview(what)
-                self._inbox[0], what = view[READ_BYTES:], view[:READ_BYTES]
+                view = memoryview(segment)
+                self._inbox[0] = view[READ_BYTES:]
+                segment = view[:READ_BYTES]
             else:
                 self._inbox.pop(0)
-            self.unread -= len(what)
+            self.unread -= len(segment)
             self._send_window_update()
-            given = True
+            has_delivered = True
             self.machine.charge_message()
-            self.protocol.dataReceived(bytes(what))
+            self.protocol.dataReceived(bytes(segment))
 
     def _far_closed(self) -> None:
         self._was_ended = True
-        half = IHalfCloseableProtocol(self.protocol, None)
+        half_closeable = IHalfCloseableProtocol(self.protocol, None)
         if self._was_reset:
             self._lose(ConnectionLost())
-        elif half is not None and not self._write_closed:
-            half.readConnectionLost()
+        elif half_closeable is not None and not self._write_closed:
+            half_closeable.readConnectionLost()
         else:
             self._lose(ConnectionDone())
 
     def _send_window_update(self) -> None:
         """Send a window update to a blocked sender."""
-        far = self.far
-        far.out.widen()
-        if far._told_full and self.unread < WINDOW_BYTES // 2:
-            back = self.network.delay(self.network.path(self.machine.ip, far.machine.ip))
-            self.network.later(back, far.has_room)
+        peer = self.far
+        peer.out.widen()
+        if peer._told_full and self.unread < WINDOW_BYTES // 2:
+            delay_s = self.network.delay(self.network.path(self.machine.ip, peer.machine.ip))
+            self.network.later(delay_s, peer.has_room)
 
     def pauseProducing(self) -> None:
         self._reading = False
@@ -262,8 +265,10 @@ class TcpEndpoint:
 
     def _bytes_in_flight(self) -> int:
         """Return how many bytes are sent and not read yet."""
-        flying = sum(sum(map(len, w)) for _, w in self.out.queue if isinstance(w, list))
-        return flying + self.far.unread
+        queued_bytes = sum(
+            sum(map(len, segment)) for _, segment in self.out.queue if isinstance(segment, list)
+        )
+        return queued_bytes + self.far.unread
 
     def has_room(self) -> None:
         """Resume the producer after a window update."""
@@ -312,9 +317,9 @@ class TcpEndpoint:
         if self.connected and not self._write_closed:
             self._write_closed = True
             self.out.send(FIN)
-            half = IHalfCloseableProtocol(self.protocol, None)
-            if half is not None:
-                self.reactor.soon(half.writeConnectionLost)
+            half_closeable = IHalfCloseableProtocol(self.protocol, None)
+            if half_closeable is not None:
+                self.reactor.soon(half_closeable.writeConnectionLost)
 
     def abortConnection(self) -> None:
         if self.connected and not self.reactor.dead:

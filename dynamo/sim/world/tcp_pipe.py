@@ -18,7 +18,8 @@ WINDOW_BYTES = 256 * 1024
 SPLIT = 0.01
 """Probability that a segment is split in two."""
 
-FIN, RESET = object(), object()
+FIN = object()
+RESET = object()
 """End-of-stream sentinels, for an orderly close and for a reset."""
 
 
@@ -34,7 +35,7 @@ class Side(Protocol):
     def arrived(self, data: bytes) -> None:
         """Receive a segment."""
 
-    def marked(self, mark: object) -> None:
+    def marked(self, flag: object) -> None:
         """Receive `FIN` or `RESET`."""
 
     def lost(self, error: Exception) -> None:
@@ -76,22 +77,22 @@ class Pipe:
         self._turn = schedule.turn
         self._push([data])
 
-    def send(self, mark: object) -> None:
+    def send(self, flag: object) -> None:
         """Send `FIN` or `RESET` after the bytes that were written."""
         self._turn = -1
-        self._push(mark)
+        self._push(flag)
 
-    def _push(self, what: Any) -> None:
-        at = max(self._free_at, self.network.schedule.now) + self.network.delay(self.path)
-        self._last_at = at = max(at, self._last_at)
-        self.queue.append((at, what))
+    def _push(self, segment: Any) -> None:
+        arrival_time = max(self._free_at, self.network.schedule.now) + self.network.delay(self.path)
+        self._last_at = arrival_time = max(arrival_time, self._last_at)
+        self.queue.append((arrival_time, segment))
         if not self._flying and not self._shut and self._blocked_since < 0:
             self._fly()
 
     def _fly(self) -> None:
         self._flying = True
-        wait = max(self.queue[0][0] - self.network.schedule.now, 0.0)
-        self.network.later(wait, self._arrive)
+        delay_s = max(self.queue[0][0] - self.network.schedule.now, 0.0)
+        self.network.later(delay_s, self._arrive)
 
     def _arrive(self) -> None:
         self._flying = False
@@ -103,33 +104,35 @@ class Pipe:
         if is_blocked or path.stalled or not self.sink.machine.up:
             self._wait()
             return
-        what = self.queue[0][1]
+        segment = self.queue[0][1]
         # This segment is complete. Bytes that are written now form a new one.
         self._turn = -1
-        if isinstance(what, list):
-            data = what[0] if len(what) == 1 else b"".join(what)
-            room = self.sink.room()
-            if room <= 0:
+        if isinstance(segment, list):
+            data = segment[0] if len(segment) == 1 else b"".join(segment)
+            window_bytes = self.sink.room()
+            if window_bytes <= 0:
                 self._shut = True
                 return
             self.queue.pop(0)
-            if len(data) > room:
+            if len(data) > window_bytes:
                 # Deliver what fits into the window, and requeue the rest.
-                self.queue.insert(0, (network.schedule.now, [data[room:]]))
-                data = data[:room]
+                self.queue.insert(0, (network.schedule.now, [data[window_bytes:]]))
+                data = data[:window_bytes]
             self._deliver(data)
         else:
             self.queue.pop(0)
-            self.sink.marked(what)
+            self.sink.marked(segment)
         if self.queue and not self._flying:
             self._fly()
 
     def _deliver(self, data: bytes) -> None:
         network = self.network
         if len(data) > 1 and network.rng.random() < SPLIT:
-            cut = network.rng.randrange(1, len(data))
-            self.queue.insert(0, (network.schedule.now + network.delay(self.path), [data[cut:]]))
-            data = data[:cut]
+            split_offset = network.rng.randrange(1, len(data))
+            self.queue.insert(
+                0, (network.schedule.now + network.delay(self.path), [data[split_offset:]])
+            )
+            data = data[:split_offset]
         self.sink.arrived(data)
 
     def _wait(self) -> None:
@@ -152,8 +155,8 @@ class Pipe:
             if self.queue and not self._flying and self._blocked_since < 0:
                 self._fly()
 
-    def _give_up(self, since: float) -> None:
-        if self._blocked_since == since:
+    def _give_up(self, blocked_since: float) -> None:
+        if self._blocked_since == blocked_since:
             self.drop()
             self.source.lost(ConnectionLost())
 
@@ -169,17 +172,17 @@ class Pipe:
 
         Up to one window is already in flight and still arrives, unless the receiver is unreachable.
         """
-        room = min(self.sink.room(), WINDOW_BYTES)
-        if self.path.cut or not self.sink.machine.up or room <= 0:
+        window_bytes = min(self.sink.room(), WINDOW_BYTES)
+        if self.path.cut or not self.sink.machine.up or window_bytes <= 0:
             self.drop()
             return
-        kept: list[Any] = []
-        for at, what in self.queue:
-            if isinstance(what, list):
-                data = b"".join(what)[:room]
-                room -= len(data)
-                what = [data]
-            kept.append((at, what))
-            if room <= 0:
+        in_flight: list[Any] = []
+        for arrival_time, segment in self.queue:
+            if isinstance(segment, list):
+                data = b"".join(segment)[:window_bytes]
+                window_bytes -= len(data)
+                segment = [data]
+            in_flight.append((arrival_time, segment))
+            if window_bytes <= 0:
                 break
-        self.queue[:] = kept
+        self.queue[:] = in_flight

@@ -24,13 +24,13 @@ class Trace:
         self._write = write
         self._hash = hashlib.sha256()
 
-    def add(self, who: str, what: str) -> None:
-        """Record an event by the machine or component `who`. Check `on` before costly
+    def add(self, source: str, message: str) -> None:
+        """Record an event by the machine or component `source`. Check `on` before costly
         formatting."""
         if not self.on:
             return
-        past = self._seconds() - self._began
-        line = f"{int(past // 60):02d}:{past % 60:09.6f} {who:<8} {what}"
+        elapsed_s = self._seconds() - self._began
+        line = f"{int(elapsed_s // 60):02d}:{elapsed_s % 60:09.6f} {source:<8} {message}"
         self._hash.update(line.encode() + b"\n")
         if self._write is not None:
             self._write(line)

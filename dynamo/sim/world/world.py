@@ -77,7 +77,8 @@ class World:
 
     The first `founders` hosts bootstrap it; with 0, all do and the ring never changes. `settings`
     are extra configuration sections, in which `listen` gives only port numbers. `write` receives
-    trace lines, from the start if `traced`. See `Plan` for the remaining arguments.
+    trace lines, from the start if `traced`. A host may grow to `processes_max` processes. See
+    `Plan` for the remaining arguments.
     """
 
     def __init__(
@@ -131,16 +132,18 @@ class World:
     # The machines.
 
     def _host(self, name: str, number: int) -> Host:
-        network = 0 if is_first(name) else 100 + index_of(name)
-        ip = f"10.{network}.{number // 250}.{number % 250 + 1}"
+        subnet = 0 if is_first(name) else 100 + index_of(name)
+        ip = f"10.{subnet}.{number // 250}.{number % 250 + 1}"
         machine = self.network.machine(name, ip)
-        is_read = Random(f"{self.seed}:memory:{name}").random() < READ_ODDS
+        has_cold_cache = Random(f"{self.seed}:memory:{name}").random() < READ_ODDS
         drive = SimulatedDrive(
-            Threads(machine), Random(f"{self.seed}:disk:{name}"), is_read=is_read
+            Threads(machine), Random(f"{self.seed}:disk:{name}"), is_read=has_cold_cache
         )
         # Real clocks are a little wrong even if they are synchronized.
-        error = Random(f"{self.seed}:clock:{host_of(name)}").uniform(-0.05, 0.05)
-        return Host(name, machine, drive, WallClock(self.schedule, error), self._config(name, ip))
+        clock_offset_s = Random(f"{self.seed}:clock:{host_of(name)}").uniform(-0.05, 0.05)
+        return Host(
+            name, machine, drive, WallClock(self.schedule, clock_offset_s), self._config(name, ip)
+        )
 
     def _config(self, name: str, ip: str, weight: float = 1.0) -> Config:
         # These are the addresses of the first two machines.
@@ -149,8 +152,10 @@ class World:
         if not is_first(name):
             seeds = [self.hosts[host].machine.ip]
         elif self.changing and self.hosts:
-            known = [member for member in self.members if member in self.hosts and is_first(member)]
-            seeds = [self.hosts[n].machine.ip for n in known if n != name] or seeds
+            primaries = [
+                member for member in self.members if member in self.hosts and is_first(member)
+            ]
+            seeds = [self.hosts[n].machine.ip for n in primaries if n != name] or seeds
         sections = deepcopy(self._settings)
         sections.setdefault("cluster", {}).update(
             name=CLUSTER, seeds=[f"{seed}:{CLUSTER_PORT}" for seed in seeds]
@@ -175,9 +180,9 @@ class World:
 
     def wanted_of(self, host: str) -> tuple[str, ...]:
         """Return the member names that a host's configuration specifies."""
-        if listed := self.disks[host].listed:
-            staying = {0, *(disk.index for disk in listed if disk.state == "stays")}
-            return tuple(member_name(host, index) for index in sorted(staying))
+        if disks := self.disks[host].listed:
+            indexes = {0, *(disk.index for disk in disks if disk.state == "stays")}
+            return tuple(member_name(host, index) for index in sorted(indexes))
         return self._by_host[host][: self.counts[host]]
 
     def present(self) -> list[str]:
@@ -215,7 +220,7 @@ class World:
         if self.changing and self.elapsed():
             # Regenerate the configuration with the current members as seeds, as an operator would.
             self.reweigh(name, host.config.node.weight)
-        start = Preparation(host.config)
+        preparation = Preparation(host.config)
         env = Environment(
             reactor=host.reactor,
             rng=rng,
@@ -225,7 +230,7 @@ class World:
             disks=self.disks[host_of(name)],
             data_folder=host.data_folder,
         )
-        node = OpenNode(start, env)
+        node = OpenNode(preparation, env)
         # A node that has left the cluster ends its process.
         node.on_left = partial(self.schedule.callLater, 0.0, self._left, name, node)
         self.trace.add(name, f"starts ({host.starts})")
@@ -260,18 +265,18 @@ class World:
         assert node is not None, f"{name} is not running"
         self.trace.add(name, "is asked to stop")
 
-        def stopped(result: object) -> object:
+        def end_process(result: object) -> object:
             if host.node is node:
                 self._end(host)
             return result
 
         def stop() -> None:
-            node.stopService().addBoth(stopped).addBoth(over.callback)
+            node.stopService().addBoth(end_process).addBoth(stopped.callback)
 
-        over: Deferred[None] = Deferred()
+        stopped: Deferred[None] = Deferred()
         assert host.reactor is not None
         host.reactor.soon(stop)
-        return over
+        return stopped
 
     def kill(self, name: str) -> None:
         """End a node's process, as `kill -9` does. Its machine stays up."""
@@ -294,13 +299,13 @@ class World:
         assert host.reactor is not None
         host.reactor.end()
         host.node = host.reactor = None
-        for end in list(machine.ends):
+        for endpoint in list(machine.ends):
             if machine.up:
-                end.out.send(FIN)
+                endpoint.out.send(FIN)
             else:
                 # Without power, only data already in flight is delivered.
-                end.out.abandon()
-            end.vanish()
+                endpoint.out.abandon()
+            endpoint.vanish()
         machine.end_process()
 
     def running(self) -> list[str]:
@@ -314,11 +319,11 @@ class World:
     def run_for(self, seconds: float) -> None:
         self.schedule.run_until(self.schedule.now + seconds)
 
-    def run_until(self, is_done: Callable[[], object], step_s: float, most_s: float) -> bool:
-        """Advance time in steps of `step_s` until `is_done()`. Return False after `most_s`."""
-        end = self.schedule.now + most_s
+    def run_until(self, is_done: Callable[[], object], step_s: float, timeout_s: float) -> bool:
+        """Advance time in steps of `step_s` until `is_done()`. Return False after `timeout_s`."""
+        deadline = self.schedule.now + timeout_s
         while not is_done():
-            if self.schedule.now >= end:
+            if self.schedule.now >= deadline:
                 return False
             self.run_for(step_s)
         return True

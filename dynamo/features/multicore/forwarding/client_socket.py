@@ -37,16 +37,16 @@ class ClientSocket:
 
     def write(self, *parts: bytes | memoryview) -> bytes:
         """Write without blocking, and return the unsent bytes."""
-        sent = 0
+        sent_bytes = 0
         try:
-            sent = os.writev(self._handle, parts)
+            sent_bytes = os.writev(self._handle, parts)
         except OSError as error:
             self._is_broken = not isinstance(error, BlockingIOError)
-        return b"" if sent == sum(map(len, parts)) else b"".join(parts)[sent:]
+        return b"" if sent_bytes == sum(map(len, parts)) else b"".join(parts)[sent_bytes:]
 
-    def wait_until_writable(self, then: Callable[[bool], None]) -> None:
-        """Call `then(True)` once writable, or `then(False)` on timeout or disconnect."""
-        self._waiting = then, self._reactor.callLater(TIMEOUT_S, self._end_wait, False)
+    def wait_until_writable(self, callback: Callable[[bool], None]) -> None:
+        """Call `callback(True)` once writable, or `callback(False)` on timeout or disconnect."""
+        self._waiting = callback, self._reactor.callLater(TIMEOUT_S, self._end_wait, False)
         self._has_waited = True
         self._reactor.addWriter(self)
 
@@ -60,17 +60,17 @@ class ClientSocket:
             os.close(self._handle)
 
     def _stop_waiting(self) -> None:
-        waiting, self._waiting = self._waiting, None
-        if waiting is not None:
+        waiter, self._waiting = self._waiting, None
+        if waiter is not None:
             self._reactor.removeWriter(self)
-            if waiting[1].active():
-                waiting[1].cancel()
+            if waiter[1].active():
+                waiter[1].cancel()
 
     def _end_wait(self, is_writable: bool) -> None:
         if self._waiting is not None:
-            then = self._waiting[0]
+            callback = self._waiting[0]
             self._stop_waiting()
-            then(is_writable)
+            callback(is_writable)
 
     def doWrite(self) -> None:
         self._end_wait(not self._is_broken)

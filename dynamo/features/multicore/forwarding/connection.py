@@ -115,11 +115,11 @@ def link_address(token: str, index: int) -> str:
     return f"\0dynamo-{token}-{index}"
 
 
-def is_own_user(connected: socket.socket) -> bool:
+def is_own_user(sock: socket.socket) -> bool:
     """Return True if the process at the other end runs as the same user as this one."""
     if sys.platform != "linux":
         return False
-    credentials = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+    credentials = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     return bool(_CREDENTIALS.unpack(credentials)[1] == os.geteuid())
 
 
@@ -127,23 +127,23 @@ def is_own_user(connected: socket.socket) -> bool:
 class WorkerConnection:
     """One end of a connection between workers. Unsent bytes count against `budget`.
 
-    `receive` is called with incoming messages, and `lost` once on disconnect.
+    `receive` is called with incoming messages, and `on_lost` once on disconnect.
     """
 
     def __init__(
         self,
-        connected: socket.socket,
+        sock: socket.socket,
         reactor: Any,
         budget: MemoryBudget,
         receive: Callable[[list[Any]], None],
-        lost: Callable[[], None],
+        on_lost: Callable[[], None],
     ) -> None:
-        connected.setblocking(False)
-        self._socket = connected
+        sock.setblocking(False)
+        self._socket = sock
         self._reactor = reactor
         self._budget = budget
         self._receive = receive
-        self._lost = lost
+        self._lost = on_lost
         self._messages: list[LinkMessage] = []
         self._handles: list[int] = []
         """Descriptors to send with the next write, and then close."""
@@ -192,37 +192,37 @@ class WorkerConnection:
     def doWrite(self) -> None:
         try:
             if self._handles:
-                sent = socket.send_fds(self._socket, [self._unsent], self._handles)
+                sent_bytes = socket.send_fds(self._socket, [self._unsent], self._handles)
                 while self._handles:
                     os.close(self._handles.pop())
             else:
-                sent = self._socket.send(self._unsent)
+                sent_bytes = self._socket.send(self._unsent)
         except BlockingIOError:
-            sent = 0
+            sent_bytes = 0
         except OSError:
             self.connectionLost()
             return
-        del self._unsent[:sent]
+        del self._unsent[:sent_bytes]
         if self._unsent or self._counted:
             (self._reactor.addWriter if self._unsent else self._reactor.removeWriter)(self)
             self._count(len(self._unsent))
 
     def _count(self, size: int) -> None:
-        change = size - self._counted
+        delta_bytes = size - self._counted
         self._counted = size
-        self._budget.add(change)
+        self._budget.add(delta_bytes)
 
     @timed
     def doRead(self) -> None:
         try:
-            size, parts, flags, _ = self._socket.recvmsg_into([_BUFFER], _HANDLES_BYTES)
+            size, ancillary_data, flags, _ = self._socket.recvmsg_into([_BUFFER], _HANDLES_BYTES)
         except BlockingIOError:
             return
         except OSError:
             size = 0
-            parts = []
+            ancillary_data = []
             flags = 0
-        for _, _, handles in parts:
+        for _, _, handles in ancillary_data:
             self.handles += array("i", handles)
         if not size or flags & _LOST_HANDLES:
             self.connectionLost()

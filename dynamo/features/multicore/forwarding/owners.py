@@ -33,14 +33,14 @@ class OwnerFinder:
             return None
         bucket, key = self._read_s3(head) if is_s3 else self._read_api(head)
         ring = self.view.ring
-        me = self.view.name
+        local_name = self.view.name
         if bucket is None or not key or not ring.members:
             return None
         partition = ring.partition(bucket.bucket_id, unquote_to_bytes(key) if b"%" in key else key)
         owners = ring.owners(partition, bucket.properties.n or self.default_copies)
-        if me in owners:
-            return me, owners
-        host = host_of(me)
+        if local_name in owners:
+            return local_name, owners
+        host = host_of(local_name)
         for owner in owners:
             if host_of(owner) == host:
                 return owner, owners
@@ -65,5 +65,5 @@ class OwnerFinder:
         return bucket, key
 
     def _bucket(self, name: bytes) -> Bucket | None:
-        plain = unquote_to_bytes(name) if b"%" in name else name
-        return self.buckets.states.get(plain.decode(errors="replace"))
+        unquoted_name = unquote_to_bytes(name) if b"%" in name else name
+        return self.buckets.states.get(unquoted_name.decode(errors="replace"))

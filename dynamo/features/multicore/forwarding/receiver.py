@@ -45,8 +45,8 @@ class ForwardedChannel:
     _unsent = b""
     _writable: Deferred[None] | None = None
 
-    def __init__(self, passed: links.Pass, site: Site, origin: Origin, handle: int | None) -> None:
-        self._passed = passed
+    def __init__(self, message: links.Pass, site: Site, origin: Origin, handle: int | None) -> None:
+        self._passed = message
         self.site = site
         self._origin = origin
         if handle is not None:
@@ -76,9 +76,9 @@ class ForwardedChannel:
     def idle_since(self) -> None:
         """Return None, because the connection is in use."""
 
-    def has_client_left(self, age: float = FRESH_S) -> bool:
+    def has_client_left(self, age_s: float = FRESH_S) -> bool:
         """Check for a client disconnect, since either process may have stalled."""
-        if self._socket is None or self.site.reactor.seconds() - self._passed.silent_at < age:
+        if self._socket is None or self.site.reactor.seconds() - self._passed.silent_at < age_s:
             return False
         return self._socket.has_client_left()
 
@@ -114,7 +114,8 @@ class ForwardedChannel:
             self._origin.link.send(links.AnswerPiece(self._passed.number, b"", False, self.key_id))
 
     def _continue(self, may_write: bool) -> None:
-        self._may_write, data, self._unsent = may_write, self._unsent, b""
+        self._may_write = may_write
+        data, self._unsent = self._unsent, b""
         self.send(data)
         if data and self.blocked:
             self._wait()
@@ -133,7 +134,8 @@ class ForwardedChannel:
         self.end()
 
     def _send_piece(self, *, is_last: bool) -> None:
-        data, self._unsent, self._may_write = self._unsent, b"", False
+        data, self._unsent = self._unsent, b""
+        self._may_write = False
         self._origin.link.send(links.AnswerPiece(self._passed.number, data, is_last, self.key_id))
 
     def end(self) -> None:
@@ -149,11 +151,11 @@ class ForwardedChannel:
 class Origin:
     """An incoming connection from another process that forwards requests."""
 
-    def __init__(self, connected: socket.socket, sites: Sequence[Site]) -> None:
+    def __init__(self, sock: socket.socket, sites: Sequence[Site]) -> None:
         self._sites = sites
         site = sites[0]
         self.link = links.WorkerConnection(
-            connected, site.reactor, site.budget, self._receive, self._lost
+            sock, site.reactor, site.budget, self._receive, self._lost
         )
         self.requests: dict[int, Request] = {}
         """The requests in progress, by their numbers."""
@@ -177,26 +179,26 @@ class Origin:
         if self._tickets is not None:
             self._tickets.close()
 
-    def _resume(self, more: links.SendMore) -> None:
-        handle = self.link.handles.popleft() if more.has_socket else None
-        if (request := self.requests.get(more.number)) is not None:
-            request.channel.resume(handle, more.may_write)
+    def _resume(self, message: links.SendMore) -> None:
+        handle = self.link.handles.popleft() if message.has_socket else None
+        if (request := self.requests.get(message.number)) is not None:
+            request.channel.resume(handle, message.may_write)
         elif handle is not None:
             os.close(handle)
 
-    def _serve(self, passed: links.Pass) -> None:
-        site = self._sites[passed.site]
-        handle = self.link.handles.popleft() if passed.has_socket else None
+    def _serve(self, message: links.Pass) -> None:
+        site = self._sites[message.site]
+        handle = self.link.handles.popleft() if message.has_socket else None
         if handle is not None and not (self._tickets and self._tickets.take()):
             os.close(handle)  # The sender has revoked this write.
             return
-        channel: Any = ForwardedChannel(passed, site, self, handle)
+        channel: Any = ForwardedChannel(message, site, self, handle)
         if site.closing:
-            self.link.send(links.PassBack(passed.number))
+            self.link.send(links.PassBack(message.number))
             channel.end()
             return
-        request = self.requests[passed.number] = Request(channel, passed.head)
-        request.body = BufferedBody(passed.body)
+        request = self.requests[message.number] = Request(channel, message.head)
+        request.body = BufferedBody(message.body)
         site.router.serve(request)
         if request.finished:
             self.link.hurry()
@@ -234,12 +236,12 @@ class RequestReceiver:
 
     def doRead(self) -> None:
         with suppress(OSError):
-            connected, _ = self._socket.accept()
-            if links.is_own_user(connected):
+            sock, _ = self._socket.accept()
+            if links.is_own_user(sock):
                 self._origins = [origin for origin in self._origins if origin.link.fileno() >= 0]
-                self._origins.append(Origin(connected, self._sites))
+                self._origins.append(Origin(sock, self._sites))
             else:
-                connected.close()
+                sock.close()
 
     def connectionLost(self, reason: Failure | None = None) -> None:
         self._reactor.removeReader(self)

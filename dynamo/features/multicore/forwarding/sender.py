@@ -92,21 +92,21 @@ class Sibling:
         if self._link is not None or now < self._next_attempt:
             return
         self._next_attempt = now + RECONNECT_S
-        made = None
+        sock = None
         try:
-            made = socket.socket(socket.AF_UNIX)
-            made.setblocking(False)
-            made.connect(self._address)
-            if links.is_own_user(made):
+            sock = socket.socket(socket.AF_UNIX)
+            sock.setblocking(False)
+            sock.connect(self._address)
+            if links.is_own_user(sock):
                 self._link = links.WorkerConnection(
-                    made, self._reactor, self._budget, self._receive, self._lost
+                    sock, self._reactor, self._budget, self._receive, self._lost
                 )
                 self.down_since = None
                 return
         except OSError:
             pass
-        if made is not None:
-            made.close()
+        if sock is not None:
+            sock.close()
         self._mark_down()
 
     def _mark_down(self) -> None:
@@ -137,12 +137,12 @@ class Sibling:
             channel.tls_version,
         )
         self._link.send(message, handle)
-        passed = self._passed[number] = Passed(request, number, now, *fallbacks)
+        forwarded = self._passed[number] = Passed(request, number, now, *fallbacks)
         if handle is not None and self._tickets is not None:
             self._tickets.add()
             self._last_ticket += 1
-            passed.ticket = self._last_ticket
-            passed.has_given_socket = True
+            forwarded.ticket = self._last_ticket
+            forwarded.has_given_socket = True
         request.running = Deferred(partial(self._withdraw, number))
         if not self._is_watched:
             self._is_watched = True
@@ -162,12 +162,16 @@ class Sibling:
         tickets, self._tickets = self._tickets, None
         if tickets is None:
             return []
-        begun = self._last_ticket - tickets.take_all()
+        last_started_ticket = self._last_ticket - tickets.take_all()
         tickets.close()
-        taken = [passed for passed in self._passed.values() if passed.ticket > begun]
-        for passed in taken:
-            passed.ticket = 0
-        return taken
+        revoked_writes = [
+            forwarded
+            for forwarded in self._passed.values()
+            if forwarded.ticket > last_started_ticket
+        ]
+        for forwarded in revoked_writes:
+            forwarded.ticket = 0
+        return revoked_writes
 
     def _withdraw(self, number: int, running: Deferred[Any] | None = None) -> None:
         if running is not None:
@@ -178,92 +182,99 @@ class Sibling:
     def _receive(self, messages: list[links.LinkMessage]) -> None:
         self._is_late = False
         for message in messages:
-            passed = self._passed.get(message.number)
-            if passed is None:
+            forwarded = self._passed.get(message.number)
+            if forwarded is None:
                 continue
             if type(message) is links.AnswerPiece:
-                self._answer(passed, message)
+                self._answer(forwarded, message)
                 continue
-            del self._passed[passed.number]
-            passed.request.running = None
+            del self._passed[forwarded.number]
+            forwarded.request.running = None
             if isinstance(message, links.PassBack):
                 self._mark_down()
-                passed.again(passed.request)
+                forwarded.again(forwarded.request)
             else:
-                passed.request.abort()
+                forwarded.request.abort()
 
-    def _answer(self, passed: Passed, piece: links.AnswerPiece) -> None:
-        request = passed.request
-        channel = passed.request.channel
+    def _answer(self, forwarded: Passed, piece: links.AnswerPiece) -> None:
+        request = forwarded.request
+        channel = forwarded.request.channel
         request.startedWriting = 1
         if piece.key_id:
             request.site.connections.assign(channel, piece.key_id)
         if piece.data:
             channel.send(piece.data)
         if piece.is_last:
-            self._passed.pop(passed.number, None)
+            self._passed.pop(forwarded.number, None)
             request.running = None
             channel.is_reported = True
             request.finish()
         elif channel.blocked:
             # The wait is cancelled if the client disconnects.
-            channel.when_writable().addCallbacks(lambda _: self._ask_more(passed), lambda _: None)
+            channel.when_writable().addCallbacks(
+                lambda _: self._ask_more(forwarded), lambda _: None
+            )
         else:
-            self._ask_more(passed)
+            self._ask_more(forwarded)
 
-    def _ask_more(self, passed: Passed) -> None:
+    def _ask_more(self, forwarded: Passed) -> None:
         link = self._link
-        request = passed.request
-        if link is None or passed.number not in self._passed:
+        request = forwarded.request
+        if link is None or forwarded.number not in self._passed:
             return
         may_write = request.channel.takes_direct_writes()
-        if may_write and not (passed.has_given_socket or link.is_blocked):
+        if may_write and not (forwarded.has_given_socket or link.is_blocked):
             with suppress(OSError):  # This process has no descriptor left.
                 handle = request.channel.find_socket().fileno()
-                link.send(links.SendMore(passed.number, may_write, has_socket=True), handle)
-                passed.has_given_socket = True
+                link.send(links.SendMore(forwarded.number, may_write, has_socket=True), handle)
+                forwarded.has_given_socket = True
                 return
-        link.send(links.SendMore(passed.number, may_write))
+        link.send(links.SendMore(forwarded.number, may_write))
 
     def _handle_overdue(self) -> None:
         """Serve overdue requests locally, except for writes that the receiver has started.
 
         Those writes fail once gossip declares the receiver dead.
         """
-        waiting = [each for each in self._passed.values() if not each.request.startedWriting]
-        late = [each for each in waiting if each.at <= self._reactor.seconds() - LATE_S]
-        self._is_late, self._is_watched = self._is_late or bool(late), bool(waiting)
-        if waiting:
+        pending_requests = [
+            forwarded for forwarded in self._passed.values() if not forwarded.request.startedWriting
+        ]
+        overdue_requests = [
+            forwarded
+            for forwarded in pending_requests
+            if forwarded.at <= self._reactor.seconds() - LATE_S
+        ]
+        self._is_late = self._is_late or bool(overdue_requests)
+        self._is_watched = bool(pending_requests)
+        if pending_requests:
             self._reactor.callLater(LATE_S, self._handle_overdue)
-        if any(passed.ticket for passed in late):
-            late = list(dict.fromkeys((*late, *self._revoke_writes())))
-        for passed in late:
-            if not passed.ticket:
-                self._withdraw(passed.number)
-                passed.request.running = None
-                passed.serve_here(passed.request)
+        if any(forwarded.ticket for forwarded in overdue_requests):
+            overdue_requests = list(dict.fromkeys((*overdue_requests, *self._revoke_writes())))
+        for forwarded in overdue_requests:
+            if not forwarded.ticket:
+                self._withdraw(forwarded.number)
+                forwarded.request.running = None
+                forwarded.serve_here(forwarded.request)
             elif not self._is_there():
-                self._withdraw(passed.number)
+                self._withdraw(forwarded.number)
                 # If the receiver resumes, it sees the closed connection and drops the write.
-                passed.request.running = None
-                passed.request.channel.persistent = False
-                passed.request.answer_error(NotReady(UNRESPONSIVE))
+                forwarded.request.running = None
+                forwarded.request.channel.persistent = False
+                forwarded.request.answer_error(NotReady(UNRESPONSIVE))
 
     def _lost(self) -> None:
         """Retry requests after a disconnect, but abort writes that may have been applied."""
         self._revoke_writes()
-        self._link, self._is_late, self._next_attempt = (
-            None,
-            False,
-            self._reactor.seconds() + RECONNECT_S,
-        )
+        self._link = None
+        self._is_late = False
+        self._next_attempt = self._reactor.seconds() + RECONNECT_S
         self._mark_down()
-        lost, self._passed = self._passed, {}
-        for passed in lost.values():
-            request = passed.request
+        lost_requests, self._passed = self._passed, {}
+        for forwarded in lost_requests.values():
+            request = forwarded.request
             request.running = None
-            if not (passed.ticket or request.startedWriting):
-                passed.again(request)
+            if not (forwarded.ticket or request.startedWriting):
+                forwarded.again(request)
             else:
                 request.abort()
 
@@ -293,58 +304,64 @@ class RequestSender:
         if not self.keeps_clients:
             request.channel.persistent = False
         is_s3 = site is self._s3
-        found = self._finder.find(request.head, is_s3)
-        needed: Sequence[str] = ()
+        route = self._finder.find(request.head, is_s3)
+        required_processes: Sequence[str] = ()
         if request.channel.guest or site.budget.is_full:
             pass  # The router rejects the request.
-        elif found is None:
+        elif route is None:
             if self._finder.needs_all(request.head, is_s3):
-                needed = [member.name for member in view.ring.members if member.name != view.name]
-        elif found[0] != view.name:
-            owner, owners = found
+                required_processes = [
+                    member.name for member in view.ring.members if member.name != view.name
+                ]
+        elif route[0] != view.name:
+            owner, owners = route
             if owner not in self.failing and self._forward(request, self._sibling(owner)):
                 return
             if not any(view.is_healthy(name) for name in owners if name != owner):
-                needed = (owner,)
-        if needed and not site.closing and any(self._may_restart(name, request) for name in needed):
+                required_processes = (owner,)
+        if (
+            required_processes
+            and not site.closing
+            and any(self._may_restart(name, request) for name in required_processes)
+        ):
             self._reactor.callLater(RECONNECT_S, self._serve_later, request)
         else:
             site.router.serve(request)
 
     def _sibling(self, name: str) -> Sibling:
-        sibling = self._siblings.get(name)
-        if sibling is None:
+        client = self._siblings.get(name)
+        if client is None:
             address = links.link_address(self._token, index_of(name))
-            sibling = self._siblings[name] = Sibling(
+            client = self._siblings[name] = Sibling(
                 address,
                 self._reactor,
                 self._sites[0].budget,
                 partial(may_be_up, self._finder.view, name),
             )
-        return sibling
+        return client
 
-    def _forward(self, request: Request, sibling: Sibling) -> bool:
+    def _forward(self, request: Request, client: Sibling) -> bool:
         """Forward a request to another process. Return False if that is not possible."""
         # Large bodies are streamed to the owners anyway, and CopyObject sends keep-alive bytes.
         if type(request.body) is not BufferedBody or b"x-amz-copy-source" in request.head.fields:
             return False
-        if not sibling.is_free():
+        if not client.is_free():
             return False
         try:
             site = request.site
-            sibling.send(request, self._sites.index(site), self.serve, site.router.serve)
+            client.send(request, self._sites.index(site), self.serve, site.router.serve)
         except OSError:
             return False  # This process has no descriptor left.
         return True
 
     def _may_restart(self, name: str, request: Request) -> bool:
         """Return True if a process went down recently enough to wait for its restart."""
-        sibling = self._sibling(name)
-        sibling.connect()
-        if sibling.down_since is None and self._finder.view.is_healthy(name):
+        client = self._sibling(name)
+        client.connect()
+        if client.down_since is None and self._finder.view.is_healthy(name):
             return False
-        since = request.started if sibling.down_since is None else sibling.down_since
-        return bool(self._reactor.seconds() < since + RESTART_WAIT_S)
+        down_since = request.started if client.down_since is None else client.down_since
+        return bool(self._reactor.seconds() < down_since + RESTART_WAIT_S)
 
     def _serve_later(self, request: Request) -> None:
         if not request.finished and request.channel is not None:
