@@ -34,22 +34,27 @@ class SimulatedClient:
         request: bytes,
         port: int = API_PORT,
         seconds: float = PATIENCE_S,
-        **how: Any,
+        **options: Any,
     ) -> Deferred[Response]:
-        return self._caller.ask(self._world.address(node, port), request, seconds=seconds, **how)
+        return self._caller.ask(
+            self._world.address(node, port), request, seconds=seconds, **options
+        )
 
     async def request(self, operation: Operation, request: bytes) -> Response:
         """Send a request and record its outcome. Retry a failure on the node `operation.again`."""
-        answer = await self._request(operation, request)
-        if not operation.again or (answer.status and answer.status < 500):
-            return answer
+        response = await self._request(operation, request)
+        if not operation.again or (response.status and response.status < 500):
+            return response
         operation = attrs.evolve(operation, entry=operation.again, patience=0.0)
-        second = await self._request(operation, requests.second_attempt(request))
-        farewell = second.farewell or answer.farewell
-        if farewell is not None and farewell is not answer.farewell:
-            farewell.earlier = answer.farewell
+        retry_response = await self._request(operation, requests.second_attempt(request))
+        disconnect = retry_response.farewell or response.farewell
+        if disconnect is not None and disconnect is not response.farewell:
+            disconnect.earlier = response.farewell
         return attrs.evolve(
-            second, sent=second.sent or answer.sent, again=answer.sent, farewell=farewell
+            retry_response,
+            sent=retry_response.sent or response.sent,
+            again=response.sent,
+            farewell=disconnect,
         )
 
     async def _request(self, operation: Operation, request: bytes) -> Response:
@@ -62,26 +67,28 @@ class SimulatedClient:
                 ["close", "reset", "hold"] if operation.again else ["close", "reset"]
             )
             ending = endings[operation.number % len(endings)]
-        begun = self.now()
+        started_at = self.now()
         port = S3_PORT if operation.kind == "delete_version" else API_PORT
-        head = operation.kind == "head"
-        answer = await self.ask(operation.entry, request, port, timeout_s, head=head, ending=ending)
+        is_head = operation.kind == "head"
+        response = await self.ask(
+            operation.entry, request, port, timeout_s, head=is_head, ending=ending
+        )
         outcome = Outcomes(
             operation.kind,
             operation.entry,
             f"{operation.bucket}/{operation.key}",
-            begun,
+            started_at,
             self.now(),
-            answer.status,
-            answer.failed,
+            response.status,
+            response.failed,
             operation.patience or (float(timeout) if timeout else PATIENCE_S),
-            answer.body.decode("utf-8", "replace") if answer.status >= 500 else "",
-            answer.stale,
+            response.body.decode("utf-8", "replace") if response.status >= 500 else "",
+            response.stale,
             not operation.patience
             and operation.options.keys().isdisjoint(("n", "r", "w", "timeout")),
         )
         self.history.watcher.ended(outcome)
-        return answer
+        return response
 
     async def on_object(
         self, operation: Operation, method: bytes, *headers: tuple[bytes, bytes], **options: str
@@ -96,8 +103,8 @@ class SimulatedClient:
     def saw(
         self,
         operation: Operation,
-        begun: float,
-        shown: frozenset[str],
+        started_at: float,
+        visible_ids: frozenset[str],
         context: str,
         newest: bool = False,
     ) -> ObservedRead:
@@ -106,15 +113,15 @@ class SimulatedClient:
             *operation.file,
             self.number,
             operation.entry,
-            begun,
+            started_at,
             self.now(),
-            shown,
+            visible_ids,
             newest,
             operation.count("r"),
             operation.options.get("quorum"),
         )
         if context and not newest:
-            self.memory[operation.file] = Memory(context, shown)
+            self.memory[operation.file] = Memory(context, visible_ids)
         self.history.add(read)
         return read
 
@@ -122,36 +129,42 @@ class SimulatedClient:
         """Return the id of the write with this ETag, or report a violation and return ""."""
         write = self.history.by_etag.get(etag)
         if write is None or write.file != operation.file:
-            of = f"{write.id} of {write.file}" if write is not None else "unknown data"
-            self.wrong("I2", f"{operation.entry} showed {of} (ETag {etag}) as {where(operation)}")
+            origin = f"{write.id} of {write.file}" if write is not None else "unknown data"
+            self.wrong(
+                "I2", f"{operation.entry} showed {origin} (ETag {etag}) as {where(operation)}"
+            )
             return ""
         return write.id
 
     def whole(
-        self, operation: Operation, answer: Response, etag: str, span: tuple[int, int] | None = None
+        self,
+        operation: Operation,
+        response: Response,
+        etag: str,
+        span: tuple[int, int] | None = None,
     ) -> frozenset[str]:
         """Verify a response body, and return a set with the id of the write that it came from.
 
         `span` is the inclusive byte range of a range request.
         """
-        name = self.named(operation, etag)
-        if not name:
+        write_id = self.named(operation, etag)
+        if not write_id:
             return frozenset()
-        body = self.history.writes[name].body
+        body = self.history.writes[write_id].body
         if span is not None:
             body = body[span[0] : span[1] + 1]
-        if answer.body != body:
+        if response.body != body:
             self.wrong(
                 "I13",
-                f"{operation.entry} gave {len(answer.body)} B that are not the {len(body)} B of "
-                f"{name} for {where(operation)}",
+                f"{operation.entry} gave {len(response.body)} B that are not the {len(body)} B of "
+                f"{write_id} for {where(operation)}",
             )
         else:
             self.history.watcher.held("I13")
-        return frozenset((name,))
+        return frozenset((write_id,))
 
-    def wrong(self, invariant: str, text: str) -> None:
-        self.history.watcher.broken(invariant, text)
+    def wrong(self, invariant: str, message: str) -> None:
+        self.history.watcher.broken(invariant, message)
 
 
 def where(operation: Operation) -> str:

@@ -34,21 +34,27 @@ class Clients:
         self._world = world
         self._plan = plan
         self._clients = [PlannedClient(world, history, number) for number in range(plan.clients)]
-        self.readers = [SimulatedReader(world, each, n) for n, each in enumerate(plan.readers)]
+        self.readers = [
+            SimulatedReader(world, reader, number) for number, reader in enumerate(plan.readers)
+        ]
 
     def prepare(self) -> None:
         """Create the buckets, advancing virtual time. Raise `DynamoError` on timeout."""
-        end = self._world.schedule.now + SETUP_S
-        used = {operation.bucket for operation in self._plan.operations}
-        used |= {reader.bucket for reader in self._plan.readers}
-        exact = {name: bucket for name, bucket in EXACT.items() if name in used}
-        for name, properties in (BUCKETS | {n: b.properties for n, b in exact.items()}).items():
+        deadline = self._world.schedule.now + SETUP_S
+        used_buckets = {operation.bucket for operation in self._plan.operations}
+        used_buckets |= {reader.bucket for reader in self._plan.readers}
+        linearizable_buckets = {
+            name: bucket for name, bucket in EXACT.items() if name in used_buckets
+        }
+        for name, properties in (
+            BUCKETS | {n: b.properties for n, b in linearizable_buckets.items()}
+        ).items():
             request = requests.put_bucket(name, properties)
-            while (answer := self.answer(self._world.names[0], request)).status not in (200, 201):
-                if self._world.schedule.now > end:
-                    raise DynamoError(f"Bucket {name} could not be created: {answer}.")
+            while (response := self.answer(self._world.names[0], request)).status not in (200, 201):
+                if self._world.schedule.now > deadline:
+                    raise DynamoError(f"Bucket {name} could not be created: {response}.")
                 self._world.run_for(0.5)
-        for name, bucket in exact.items():
+        for name, bucket in linearizable_buckets.items():
             if bucket.versioning:
                 self._set_versioning(name, bucket.versioning)
 
@@ -77,8 +83,8 @@ class Clients:
 
     async def ask_reconnecting(self, node: str, request: bytes) -> Response:
         """Send an unplanned request, retrying once on a stale keep-alive connection."""
-        answer = await self.ask(node, request)
-        return await self.ask(node, request) if answer.stale else answer
+        response = await self.ask(node, request)
+        return await self.ask(node, request) if response.stale else response
 
     def answer(self, node: str, request: bytes) -> Response:
         """Send an unplanned request, and advance virtual time until it completes."""
@@ -103,10 +109,10 @@ class Clients:
         return await list_versions(self._clients[0], operation)
 
 
-def _unplanned(kind: str, node: str, file: FileId, number: int = 0, **more: Any) -> Operation:
+def _unplanned(kind: str, node: str, file: FileId, number: int = 0, **fields: Any) -> Operation:
     bucket, key = file
     return Operation(
-        number=number, at=0.0, client=0, kind=kind, entry=node, bucket=bucket, key=key, **more
+        number=number, at=0.0, client=0, kind=kind, entry=node, bucket=bucket, key=key, **fields
     )
 
 
@@ -127,13 +133,13 @@ class PlannedClient(SimulatedClient):
         if operation.after in self._next:
             self._next[operation.after].append(operation)
             return
-        entry = operation.entry
-        if self.busy[entry] >= TO_ONE_NODE_MAX or self.busy.total() >= UNDER_WAY_MAX:
+        node = operation.entry
+        if self.busy[node] >= TO_ONE_NODE_MAX or self.busy.total() >= UNDER_WAY_MAX:
             self._start_dependents(operation)
             return
-        self.busy[entry] += 1
-        done = Deferred.fromCoroutine(OPERATIONS[operation.kind](self, operation))
-        self._world.schedule.spawn(done.addBoth(self._over, operation))
+        self.busy[node] += 1
+        deferred = Deferred.fromCoroutine(OPERATIONS[operation.kind](self, operation))
+        self._world.schedule.spawn(deferred.addBoth(self._over, operation))
 
     def _over(self, result: Any, operation: Operation) -> Any:
         self.busy[operation.entry] -= 1
@@ -144,5 +150,5 @@ class PlannedClient(SimulatedClient):
 
     def _start_dependents(self, operation: Operation) -> None:
         """Start the operations that were blocked on the given operation."""
-        for following in self._next.pop(operation.number):
-            self.perform(following)
+        for dependent in self._next.pop(operation.number):
+            self.perform(dependent)

@@ -28,14 +28,14 @@ AGAIN = 6
 def add(rng: Random, plan: Plan) -> Plan:
     """Return the plan with more multi-chunk files, and with erasure coding operations."""
     names = [f"n{number}" for number in range(1, (plan.founders or plan.size) + 1)]
-    first = max(operation.number for operation in plan.operations) + 1
-    script = Script(rng, names, plan.clients, first)
+    first_number = max(operation.number for operation in plan.operations) + 1
+    script = Script(rng, names, plan.clients, first_number)
     for bucket in sorted({operation.bucket for operation in plan.operations}):
         is_single = bucket in BUCKETS and BUCKETS[bucket].n == 1
         if bucket and not is_single and rng.random() < CODED_SHARE:
             _draw_codes(script, bucket, plan)
-    resized = [_resized(rng, operation) for operation in plan.operations]
-    operations = in_order((*resized, *script.operations))
+    resized_operations = [_resized(rng, operation) for operation in plan.operations]
+    operations = in_order((*resized_operations, *script.operations))
     return attrs.evolve(plan, operations=operations, chunk_bytes=CHUNK_BYTES)
 
 
@@ -47,15 +47,17 @@ def _resized(rng: Random, operation: Operation) -> Operation:
 
 def _draw_codes(script: Script, bucket: str, plan: Plan) -> None:
     rng = script.rng
-    changes = AGAIN if bucket in (*CHURN, REBORN) else rng.choice(CHANGES)
-    m = rng.choice((1, 2)) if plan.size > 3 else 1
-    for turn, at in enumerate((0.0, *(rng.uniform(0, plan.seconds - 1) for _ in range(changes)))):
-        options = {"code": f"{rng.randint(2, 4)}+{m}", "after_s": str(rng.choice(AGES_S))}
+    change_count = AGAIN if bucket in (*CHURN, REBORN) else rng.choice(CHANGES)
+    parity = rng.choice((1, 2)) if plan.size > 3 else 1
+    for change_index, start_s in enumerate(
+        (0.0, *(rng.uniform(0, plan.seconds - 1) for _ in range(change_count)))
+    ):
+        options = {"code": f"{rng.randint(2, 4)}+{parity}", "after_s": str(rng.choice(AGES_S))}
         script.add(
-            round(at + rng.random(), 3),
+            round(start_s + rng.random(), 3),
             "set_code",
             client=script.any_client(),
             entry=rng.choice(script.names),
             bucket=bucket,
-            options={"code": "off"} if turn and rng.random() < OFF_SHARE else options,
+            options={"code": "off"} if change_index and rng.random() < OFF_SHARE else options,
         )

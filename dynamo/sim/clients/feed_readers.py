@@ -31,16 +31,16 @@ FIRST_MACHINE = 100
 
 def draw(rng: Random, operations: Sequence[Operation], seconds: float) -> tuple[PlannedReader, ...]:
     """Generate a run's feed readers, favoring the buckets with the most operations."""
-    used = [o.bucket for o in operations if o.bucket in BUCKETS or o.bucket in EXACT]
+    buckets = [o.bucket for o in operations if o.bucket in BUCKETS or o.bucket in EXACT]
     return tuple(
         PlannedReader(
-            bucket=rng.choice(used),
+            bucket=rng.choice(buckets),
             at=rng.choice((0.0, rng.uniform(0.0, seconds))),
             wants_all=rng.random() < 0.5,
             pause_s=rng.choice(PAUSES_S),
             limit=rng.choice(LIMITS),
         )
-        for _ in range(READERS if used else 0)
+        for _ in range(READERS if buckets else 0)
     )
 
 
@@ -78,10 +78,10 @@ class SimulatedReader:
         """Follow the feed in the background for `seconds`."""
         self.world.schedule.spawn(self._follow(self._clock.seconds() + seconds))
 
-    async def _follow(self, until: float) -> None:
+    async def _follow(self, deadline: float) -> None:
         rng = self._rng
         pause_s = self.planned.at
-        while self._clock.seconds() + pause_s < until:
+        while self._clock.seconds() + pause_s < deadline:
             await deferLater(self._clock, pause_s)  # type: ignore[arg-type]
             node = rng.choice(self.world.running() or self.world.names)
             wait_s = 0 if self._position is None else rng.choice((0, 0, 3))
@@ -89,7 +89,7 @@ class SimulatedReader:
             pause_s = rng.uniform(0.0, 2.0 if self.began is None else self.planned.pause_s)
 
     async def read(
-        self, node: str, limit: int, wait_s: float = 0, forgets: bool = False
+        self, node: str, limit: int, wait_s: float = 0, loses_position: bool = False
     ) -> bool | Response:
         """Read one page. Return whether it was the last, or the response if it is an error."""
         options = {"limit": str(limit), "wait": str(wait_s)}
@@ -97,14 +97,14 @@ class SimulatedReader:
         address = self.world.address(node)
         request = requests.get_changes(self.planned.bucket, options)
         self.is_busy = True
-        answer = await self._http.ask(address, request, seconds=PATIENCE_S + wait_s)
+        response = await self._http.ask(address, request, seconds=PATIENCE_S + wait_s)
         self.is_busy = False
-        if answer.status != 200:
-            return answer
-        page = msgspec.json.decode(answer.body, type=_Page)
+        if response.status != 200:
+            return response
+        page = msgspec.json.decode(response.body, type=_Page)
         self.reports += page.changes
         # Always save the first position: restarting from "now" would skip changes.
-        if self.began is None or not forgets:
+        if self.began is None or not loses_position:
             self._position = page.next
         if self.began is None:
             self.began = self._clock.seconds()

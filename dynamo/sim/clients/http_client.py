@@ -102,17 +102,17 @@ class HttpClient:
         With `head`, no body is expected. After a timeout of `seconds`, `ending` determines how the
         connection is closed.
         """
-        idle = self._idle.setdefault(address, [])
-        if idle:
-            line = idle.pop()
+        idle_connections = self._idle.setdefault(address, [])
+        if idle_connections:
+            connection = idle_connections.pop()
         else:
-            line = _Connection(self._reactor, idle)
-            line.connect(address, seconds)
-        asked = _PendingRequest(
-            request, head, ending, self._reactor.callLater(seconds, line.give_up)
+            connection = _Connection(self._reactor, idle_connections)
+            connection.connect(address, seconds)
+        pending_request = _PendingRequest(
+            request, head, ending, self._reactor.callLater(seconds, connection.give_up)
         )
-        line.carry(asked)
-        return asked.answer
+        connection.carry(pending_request)
+        return pending_request.answer
 
 
 @attrs.define(eq=False)
@@ -127,8 +127,8 @@ class _PendingRequest:
 class _Factory(ClientFactory):
     noisy = False
 
-    def __init__(self, line: _Connection) -> None:
-        self._line = line
+    def __init__(self, connection: _Connection) -> None:
+        self._line = connection
 
     def buildProtocol(self, addr: Any) -> Protocol:
         return self._line
@@ -142,65 +142,67 @@ class _Connection(Protocol):
 
     transport: Any
 
-    def __init__(self, reactor: Reactor, idle: list[_Connection]) -> None:
+    def __init__(self, reactor: Reactor, idle_connections: list[_Connection]) -> None:
         self._reactor = reactor
-        self._idle = idle
+        self._idle = idle_connections
         self._asked: _PendingRequest | None = None
         self._connector: Any = None
         self._open = self._over = self._used = False
         self._renew()
 
-    def connect(self, address: tuple[str, int], seconds: float) -> None:
-        self._connector = self._reactor.connectTCP(*address, _Factory(self), seconds + 1.0)
+    def connect(self, address: tuple[str, int], timeout_s: float) -> None:
+        self._connector = self._reactor.connectTCP(*address, _Factory(self), timeout_s + 1.0)
 
-    def carry(self, asked: _PendingRequest) -> None:
+    def carry(self, pending_request: _PendingRequest) -> None:
         """Send a request as soon as the connection is open."""
-        self._asked = asked
+        self._asked = pending_request
         if self._open:
-            self.transport.write(asked.request)
+            self.transport.write(pending_request.request)
 
-    def _answer(self, answer: Response) -> None:
+    def _answer(self, response: Response) -> None:
         """Complete the pending request, if any."""
-        asked, self._asked = self._asked, None
-        if asked is not None:
-            if asked.timer.active():
-                asked.timer.cancel()
-            asked.answer.callback(answer)
+        pending_request, self._asked = self._asked, None
+        if pending_request is not None:
+            if pending_request.timer.active():
+                pending_request.timer.cancel()
+            pending_request.answer.callback(response)
 
     def give_up(self) -> None:
         """Time out the pending request and dispose of the connection."""
         assert self._asked is not None
-        sent, self._over, ending = self._open, True, self._asked.ending
-        farewell = Disconnect() if sent else None
+        was_sent = self._open
+        self._over = True
+        ending = self._asked.ending
+        disconnect = Disconnect() if was_sent else None
         if not self._open:
             self._connector.stopConnecting()  # Also completes the request with a timeout.
         elif ending == "hold":
-            self._reactor.callLater(HELD_S, self._end, farewell)
+            self._reactor.callLater(HELD_S, self._end, disconnect)
         elif ending == "close":
             self.transport.loseConnection()
         else:
             self.transport.abortConnection()
-        if farewell is not None and ending != "hold":
-            self._reactor.callLater(LOOK_S, self._poll_disconnect, farewell)
-        self._answer(Response(0, {}, b"", "timeout", sent, farewell=farewell))
+        if disconnect is not None and ending != "hold":
+            self._reactor.callLater(LOOK_S, self._poll_disconnect, disconnect)
+        self._answer(Response(0, {}, b"", "timeout", was_sent, farewell=disconnect))
 
-    def _end(self, farewell: Disconnect) -> None:
+    def _end(self, disconnect: Disconnect) -> None:
         """Close a connection that was left open after a timeout."""
         self.transport.loseConnection()
-        self._poll_disconnect(farewell)
+        self._poll_disconnect(disconnect)
 
-    def _poll_disconnect(self, farewell: Disconnect) -> None:
+    def _poll_disconnect(self, disconnect: Disconnect) -> None:
         """Poll until the disconnect has reached the node, and record the time."""
         if self.transport.out.queue:
-            self._reactor.callLater(LOOK_S, self._poll_disconnect, farewell)
+            self._reactor.callLater(LOOK_S, self._poll_disconnect, disconnect)
         else:
-            farewell.at = self._reactor.seconds()
+            disconnect.at = self._reactor.seconds()
 
     def not_made(self, reason: Failure) -> None:
         """Fail the pending request after a connection error."""
         self._over = True
-        refused = reason.check(ConnectionRefusedError) is not None
-        self._answer(Response(0, {}, b"", "refused" if refused else "timeout", False))
+        is_refused = reason.check(ConnectionRefusedError) is not None
+        self._answer(Response(0, {}, b"", "refused" if is_refused else "timeout", False))
 
     # Called by the transport.
 
@@ -228,12 +230,12 @@ class _Connection(Protocol):
             self._idle.remove(self)
         if self._asked is None:
             return
-        stale = self._used and not self._begun
-        if stale:
+        is_stale = self._used and not self._begun
+        if is_stale:
             # The node was probably restarted, so its other connections are dead too.
-            for line in list(self._idle):
-                line._break_off()
-        self._answer(Response(0, {}, b"", "lost", stale=stale))
+            for connection in list(self._idle):
+                connection._break_off()
+        self._answer(Response(0, {}, b"", "lost", stale=is_stale))
 
     # Called by the parser.
 
@@ -262,16 +264,16 @@ class _Connection(Protocol):
         if self._asked is None:
             self._break_off()  # Unsolicited response.
             return
-        answer = Response(self._parser.get_status_code(), self._headers, b"".join(self._body))
-        keep = self._keep and len(self._idle) < IDLE_MAX
+        response = Response(self._parser.get_status_code(), self._headers, b"".join(self._body))
+        keep_alive = self._keep and len(self._idle) < IDLE_MAX
         self._renew()
         self._used = True
-        if keep:
+        if keep_alive:
             self._idle.append(self)
         else:
             self._over = True
             self.transport.loseConnection()
-        self._answer(answer)
+        self._answer(response)
 
     def _break_off(self) -> None:
         self._over = True

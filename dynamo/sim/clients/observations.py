@@ -32,30 +32,35 @@ class Observations(Watcher):
         self._next = next
 
     def wrote(self, write: Write) -> None:
-        what = "delete" if write.deletes else f"{len(write.body)} B"
-        seen = "" if write.seen is None else f" having seen {_ids(write.seen)}"
+        payload = "delete" if write.deletes else f"{len(write.body)} B"
+        condition = "" if write.seen is None else f" having seen {_ids(write.seen)}"
         if write.needs is not None:
-            seen = f" if it is {write.needs or 'absent'}"
-        text = f"{write.id} ({what}) to {path(write.file)} at {write.entry}{seen}: {write.outcome}"
-        self._tell(f"c{write.client + 1}", f"{text} {write.status or ''}", write.begun)
+            condition = f" if it is {write.needs or 'absent'}"
+        message = (
+            f"{write.id} ({payload}) to {path(write.file)} at {write.entry}{condition}: "
+            f"{write.outcome}"
+        )
+        self._tell(f"c{write.client + 1}", f"{message} {write.status or ''}", write.begun)
         self._next.wrote(write)
         self.trace_violations()
 
     def read(self, read: ObservedRead) -> None:
-        text = f"reads {path(read.file)} at {read.entry}: {_ids(read.shown)}"
-        self._tell(f"c{read.client + 1}", text + (" (newest)" if read.newest else ""), read.begun)
+        message = f"reads {path(read.file)} at {read.entry}: {_ids(read.shown)}"
+        self._tell(
+            f"c{read.client + 1}", message + (" (newest)" if read.newest else ""), read.begun
+        )
         self._next.read(read)
         self.trace_violations()
 
     def listed(self, listing: Listing) -> None:
-        text = f"lists {listing.bucket} at {listing.entry}: {len(listing.entries)} keys"
-        self._tell("client", text, listing.begun)
+        message = f"lists {listing.bucket} at {listing.entry}: {len(listing.entries)} keys"
+        self._tell("client", message, listing.begun)
         self._next.listed(listing)
         self.trace_violations()
 
     def changed(self, change: BucketChange) -> None:
-        what = "deletes" if change.deletes else "makes"
-        self._tell("client", f"{what} bucket {change.bucket}: {change.outcome}", change.begun)
+        action = "deletes" if change.deletes else "makes"
+        self._tell("client", f"{action} bucket {change.bucket}: {change.outcome}", change.begun)
         self._next.changed(change)
         self.trace_violations()
 
@@ -63,13 +68,13 @@ class Observations(Watcher):
         result = outcome.word or str(outcome.status)
         self.counts[f"{outcome.kind} {result}"] += 1
         if outcome.word or outcome.status >= 400:
-            text = f"{outcome.kind} of {outcome.target[:KEY_SHOWN]} at {outcome.entry}: {result}"
-            self._tell("client", text, outcome.begun)
+            message = f"{outcome.kind} of {outcome.target[:KEY_SHOWN]} at {outcome.entry}: {result}"
+            self._tell("client", message, outcome.begun)
         self._next.ended(outcome)
         self.trace_violations()
 
-    def broken(self, invariant: str, text: str) -> None:
-        self._next.broken(invariant, text)
+    def broken(self, invariant: str, message: str) -> None:
+        self._next.broken(invariant, message)
         self.trace_violations()
 
     def held(self, invariant: str) -> None:
@@ -77,15 +82,15 @@ class Observations(Watcher):
 
     def trace_violations(self) -> None:
         """Trace the violations found since the last call."""
-        new = self._tally.violations[self._told :]
-        self._told += len(new)
-        for violation in new:
+        new_violations = self._tally.violations[self._told :]
+        self._told += len(new_violations)
+        for violation in new_violations:
             self._world.trace.add("VIOLATED", f"{violation.invariant}: {violation.text}")
 
-    def _tell(self, who: str, text: str, begun: float) -> None:
+    def _tell(self, actor: str, message: str, started_at: float) -> None:
         trace = self._world.trace
         if trace.on:
-            trace.add(who, f"{text}, after {self._world.schedule.now - begun:.3f} s")
+            trace.add(actor, f"{message}, after {self._world.schedule.now - started_at:.3f} s")
 
 
 def _ids(ids: frozenset[str]) -> str:

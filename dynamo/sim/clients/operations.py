@@ -35,31 +35,33 @@ empty."""
 
 
 async def read_key(
-    client: SimulatedClient, operation: Operation, whole: bool
+    client: SimulatedClient, operation: Operation, with_bodies: bool
 ) -> ObservedRead | Response:
-    """Read a key's siblings, also fetching their bodies if `whole`. Return the response on
+    """Read a key's siblings, also fetching their bodies if `with_bodies`. Return the response on
     error."""
-    begun = client.now()
-    answer = await client.on_object(operation, b"GET")
-    shown: frozenset[str]
-    if answer.status == 200:
-        shown = client.whole(operation, answer, answer.etag)
-    elif answer.status == 300:
-        versions = msgspec.json.decode(answer.body)["versions"]
-        ids = [client.named(operation, version["etag"]) for version in versions]
-        once = [i for i in ids if i]
-        if len(set(once)) < len(once):
-            client.wrong("I11", f"{operation.entry} showed a write twice: {where(operation)} {ids}")
-        shown = frozenset(i for i in ids if i)
-        for version in versions if whole else ():
+    started_at = client.now()
+    response = await client.on_object(operation, b"GET")
+    visible_ids: frozenset[str]
+    if response.status == 200:
+        visible_ids = client.whole(operation, response, response.etag)
+    elif response.status == 300:
+        versions = msgspec.json.decode(response.body)["versions"]
+        write_ids = [client.named(operation, version["etag"]) for version in versions]
+        known_ids = [write_id for write_id in write_ids if write_id]
+        if len(set(known_ids)) < len(known_ids):
+            client.wrong(
+                "I11", f"{operation.entry} showed a write twice: {where(operation)} {write_ids}"
+            )
+        visible_ids = frozenset(write_id for write_id in write_ids if write_id)
+        for version in versions if with_bodies else ():
             sibling = await client.on_object(operation, b"GET", version=version["id"])
             if sibling.status == 200:  # It may have been replaced since it was listed.
                 client.whole(operation, sibling, version["etag"])
-    elif answer.status == 404 and answer.context:
-        shown = frozenset()
+    elif response.status == 404 and response.context:
+        visible_ids = frozenset()
     else:
-        return answer
-    return client.saw(operation, begun, shown, answer.context)
+        return response
+    return client.saw(operation, started_at, visible_ids, response.context)
 
 
 async def _get(client: SimulatedClient, operation: Operation) -> None:
@@ -67,48 +69,52 @@ async def _get(client: SimulatedClient, operation: Operation) -> None:
 
 
 async def _head(client: SimulatedClient, operation: Operation) -> None:
-    begun = client.now()
-    answer = await client.on_object(operation, b"HEAD")
-    if answer.status == 200:
-        name = client.named(operation, answer.etag)
-        size = answer.header(b"content-length")
-        if name and size != str(len(client.history.writes[name].body)):
+    started_at = client.now()
+    response = await client.on_object(operation, b"HEAD")
+    if response.status == 200:
+        write_id = client.named(operation, response.etag)
+        size = response.header(b"content-length")
+        if write_id and size != str(len(client.history.writes[write_id].body)):
             client.wrong(
-                "I13", f"{operation.entry} reported {size} B for {name}, {where(operation)}"
+                "I13", f"{operation.entry} reported {size} B for {write_id}, {where(operation)}"
             )
-        client.saw(operation, begun, frozenset((name,) if name else ()), answer.context)
-    elif answer.status == 404 and answer.context:
-        client.saw(operation, begun, frozenset(), answer.context)
+        client.saw(
+            operation, started_at, frozenset((write_id,) if write_id else ()), response.context
+        )
+    elif response.status == 404 and response.context:
+        client.saw(operation, started_at, frozenset(), response.context)
 
 
 async def _range(client: SimulatedClient, operation: Operation) -> None:
-    first = operation.number % 30
-    last = first + operation.number % 50
-    answer = await client.on_object(operation, b"GET", (b"Range", b"bytes=%d-%d" % (first, last)))
-    if answer.status == 206:
-        client.whole(operation, answer, answer.etag, (first, last))
-    elif answer.status == 200:
-        client.whole(operation, answer, answer.etag)
+    first_byte = operation.number % 30
+    last_byte = first_byte + operation.number % 50
+    response = await client.on_object(
+        operation, b"GET", (b"Range", b"bytes=%d-%d" % (first_byte, last_byte))
+    )
+    if response.status == 206:
+        client.whole(operation, response, response.etag, (first_byte, last_byte))
+    elif response.status == 200:
+        client.whole(operation, response, response.etag)
 
 
 async def _open(client: SimulatedClient, operation: Operation) -> None:
-    begun = client.now()
+    started_at = client.now()
     request = requests.get_file(operation.bucket, operation.key)
-    answer = await client.request(operation, request)
-    if answer.status == 200:
-        shown = client.whole(operation, answer, answer.etag)
-        newest = bool(answer.header(b"x-dynamo-siblings"))
-        client.saw(operation, begun, shown, answer.context, newest)
+    response = await client.request(operation, request)
+    if response.status == 200:
+        visible_ids = client.whole(operation, response, response.etag)
+        has_siblings = bool(response.header(b"x-dynamo-siblings"))
+        client.saw(operation, started_at, visible_ids, response.context, has_siblings)
 
 
 async def _look(client: SimulatedClient, operation: Operation) -> None:
-    given = {"name": operation.key, "bucket": operation.bucket}
-    await client.request(operation, requests.fields(b"/read/file/", **given))
+    fields = {"name": operation.key, "bucket": operation.bucket}
+    await client.request(operation, requests.fields(b"/read/file/", **fields))
 
 
 async def _list(client: SimulatedClient, operation: Operation) -> None:
-    begun = client.now()
-    after = ""
+    started_at = client.now()
+    start_after = ""
     entries: list[tuple[str, str]] = []
     folders: list[str] = []
     delimiter = DELIMITERS[operation.number % len(DELIMITERS)]
@@ -117,16 +123,16 @@ async def _list(client: SimulatedClient, operation: Operation) -> None:
         options = {**operation.options, "limit": str(limit)}
         if delimiter:
             options["delimiter"] = delimiter
-        if after:
-            options["start_after"] = after
-        answer = await client.request(operation, requests.get_page(operation.bucket, options))
-        if answer.status != 200:
+        if start_after:
+            options["start_after"] = start_after
+        response = await client.request(operation, requests.get_page(operation.bucket, options))
+        if response.status != 200:
             return
-        page = msgspec.json.decode(answer.body)
+        page = msgspec.json.decode(response.body)
         entries += [(entry["key"], entry["etag"]) for entry in page["objects"]]
         folders += page["prefixes"]
-        after = page["next"]
-        if not after:
+        start_after = page["next"]
+        if not start_after:
             break
     else:
         return
@@ -135,7 +141,7 @@ async def _list(client: SimulatedClient, operation: Operation) -> None:
         Listing(
             operation.bucket,
             operation.entry,
-            begun,
+            started_at,
             client.now(),
             tuple(entries),
             *quorum,
@@ -150,63 +156,70 @@ async def _buckets(client: SimulatedClient, operation: Operation) -> None:
 
 
 async def _write(client: SimulatedClient, operation: Operation) -> None:
-    memory: Memory | None = None
+    read_context: Memory | None = None
     if operation.kind == "create":
-        memory = Memory("", frozenset())
+        read_context = Memory("", frozenset())
     elif operation.seen:
         if operation.file not in client.memory:
             await read_key(client, operation, False)
-        memory = client.memory.get(operation.file)
-        if memory is None:
+        read_context = client.memory.get(operation.file)
+        if read_context is None:
             return  # The read failed, so the client has no context to send.
-    await _send_write(client, operation, memory)
+    await _send_write(client, operation, read_context)
 
 
 async def _write_if(client: SimulatedClient, operation: Operation) -> None:
     """Send a conditional write. Use create-if-absent if no client has seen a version yet."""
     if operation.seen:
         await read_key(client, operation, False)
-    needs = client.history.last_seen.get(operation.file, "")
-    if needs or operation.kind != "delete_if":
-        await _send_write(client, operation, None, "" if operation.kind == "create_if" else needs)
+    required_id = client.history.last_seen.get(operation.file, "")
+    if required_id or operation.kind != "delete_if":
+        await _send_write(
+            client, operation, None, "" if operation.kind == "create_if" else required_id
+        )
 
 
 async def _send_write(
-    client: SimulatedClient, operation: Operation, memory: Memory | None, needs: str | None = None
+    client: SimulatedClient,
+    operation: Operation,
+    read_context: Memory | None,
+    required_id: str | None = None,
 ) -> None:
-    """Send a write with the causal context cached in `memory`, or with the precondition `needs`."""
-    deletes = operation.kind in ("delete", "erase", "delete_if")
+    """Send a write with a cached causal context, or with the precondition `required_id`."""
+    is_delete = operation.kind in ("delete", "erase", "delete_if")
     write = Write(
         f"w{operation.number}",
         *operation.file,
         client.number,
         operation.entry,
         client.now(),
-        deletes,
-        None if memory is None else memory.seen,
-        "" if memory is None else memory.context,
+        is_delete,
+        None if read_context is None else read_context.seen,
+        "" if read_context is None else read_context.context,
         operation.count("w"),
         operation.options.get("quorum"),
-        b"" if deletes else body_of(f"w{operation.number}", operation.size),
+        b"" if is_delete else body_of(f"w{operation.number}", operation.size),
         again=bool(operation.again),
-        needs=needs,
+        needs=required_id,
     )
     client.history.begin(write)
     write.request = _write_request(client.history, operation, write)
-    answer = await client.request(operation, write.request)
-    write.again = answer.again
-    write.farewell = answer.farewell
-    if answer.status == 200 and operation.kind == "put":
-        told = msgspec.json.decode(answer.body)
-        write.version = told["id"]
-        if told["etag"] != write.etag:
-            client.wrong("I2", f"{write.id} was stored as {told['etag']}, {where(operation)}")
-    if operation.number % 4 or answer.status == 400:
+    response = await client.request(operation, write.request)
+    write.again = response.again
+    write.farewell = response.farewell
+    if response.status == 200 and operation.kind == "put":
+        stored_version = msgspec.json.decode(response.body)
+        write.version = stored_version["id"]
+        if stored_version["etag"] != write.etag:
+            client.wrong(
+                "I2", f"{write.id} was stored as {stored_version['etag']}, {where(operation)}"
+            )
+    if operation.number % 4 or response.status == 400:
         client.memory.pop(write.file, None)
     # A failed precondition applies to all attempts of the request.
-    is_denied = needs is not None and answer.status in (404, 412)
-    outcome = "refused" if is_denied else outcome_of(answer)
-    client.history.end(write, client.now(), outcome, answer.status)
+    is_denied = required_id is not None and response.status in (404, 412)
+    outcome = "refused" if is_denied else outcome_of(response)
+    client.history.end(write, client.now(), outcome, response.status)
 
 
 async def _repeat(client: SimulatedClient, operation: Operation) -> None:
@@ -221,11 +234,16 @@ async def _repeat(client: SimulatedClient, operation: Operation) -> None:
         write.repeats += 1
     else:
         write.is_recalled = True
-    answer = await client.request(operation, requests.second_attempt(write.request))
-    if write.tries > 1 or write.deletes or answer.status not in (200, 409):
+    response = await client.request(operation, requests.second_attempt(write.request))
+    if write.tries > 1 or write.deletes or response.status not in (200, 409):
         return
-    if answer.status == 200 and (made := msgspec.json.decode(answer.body)["id"]) != write.version:
-        client.wrong("I24", f"{write.id} of {where(operation)} was {write.version}, then {made}")
+    if (
+        response.status == 200
+        and (version_id := msgspec.json.decode(response.body)["id"]) != write.version
+    ):
+        client.wrong(
+            "I24", f"{write.id} of {where(operation)} was {write.version}, then {version_id}"
+        )
     else:
         client.history.watcher.held("I24")
 
@@ -233,16 +251,16 @@ async def _repeat(client: SimulatedClient, operation: Operation) -> None:
 async def list_versions(client: SimulatedClient, operation: Operation) -> VersionListing | None:
     """List the versions of a file. Return None if that fails."""
     file = operation.file
-    begun = client.now()
-    answer = await client.request(operation, requests.get_versions(*file))
-    if answer.status not in (200, 404):
+    started_at = client.now()
+    response = await client.request(operation, requests.get_versions(*file))
+    if response.status not in (200, 404):
         return None
     etags = {}
-    page = msgspec.json.decode(answer.body)
-    for version in page["versions"] if answer.status == 200 else ():
+    page = msgspec.json.decode(response.body)
+    for version in page["versions"] if response.status == 200 else ():
         etags[version["id"]] = version["etag"] or ""
     assert not page.get("next"), "no run writes so many versions"
-    listing = VersionListing(file, begun, client.now(), etags)
+    listing = VersionListing(file, started_at, client.now(), etags)
     client.history.version_listings.setdefault(file, []).append(listing)
     return listing
 
@@ -256,8 +274,9 @@ async def _delete_version(client: SimulatedClient, operation: Operation) -> None
     client.history.removals.setdefault(listing.file, []).append(removal)
     headers = [(b"Idempotency-Key", b"r%d" % operation.number)] if operation.again else []
     request = requests.delete_version(*listing.file, version_id, headers)
-    answer = await client.request(operation, request)
-    removal.ended, removal.is_acked = client.now(), outcome_of(answer) == "acked"
+    response = await client.request(operation, request)
+    removal.ended = client.now()
+    removal.is_acked = outcome_of(response) == "acked"
 
 
 async def _conditional(client: SimulatedClient, operation: Operation) -> None:
@@ -268,12 +287,12 @@ async def _conditional(client: SimulatedClient, operation: Operation) -> None:
     headers = [(b"If-None-Match", b"*") if operation.number % 2 else (b"If-Match", b'"x"')]
     body = body_of(f"never{operation.number}", min(operation.size, 1000))
     request = requests.on_object(b"PUT", *operation.file, {}, headers, body)
-    answer = await client.request(operation, request)
-    if answer.status == 501:
+    response = await client.request(operation, request)
+    if response.status == 501:
         client.history.watcher.held("I14")
-    elif 0 < answer.status < 500 and (operation.bucket in BUCKETS or answer.status != 404):
-        told = f"{operation.entry} answered a conditional write of {where(operation)}"
-        client.wrong("I14", f"{told} with {answer.status}")
+    elif 0 < response.status < 500 and (operation.bucket in BUCKETS or response.status != 404):
+        message = f"{operation.entry} answered a conditional write of {where(operation)}"
+        client.wrong("I14", f"{message} with {response.status}")
 
 
 async def _spoilt(client: SimulatedClient, operation: Operation) -> None:
@@ -281,13 +300,13 @@ async def _spoilt(client: SimulatedClient, operation: Operation) -> None:
     body = body_of(f"never{operation.number}", operation.size)
     headers = [(b"Content-MD5", b64encode(bytes(16)))]
     request = requests.on_object(b"PUT", *operation.file, {}, headers, body)
-    answer = await client.request(operation, request)
-    if 200 <= answer.status < 300:
+    response = await client.request(operation, request)
+    if 200 <= response.status < 300:
         client.wrong("I2", f"{operation.entry} stored damaged bytes for {where(operation)}")
 
 
 async def _bucket(client: SimulatedClient, operation: Operation) -> None:
-    begun = client.now()
+    started_at = client.now()
     name = operation.bucket
     if operation.kind == "bucket_put":
         request = requests.put_bucket(name, BUCKETS["plain"])
@@ -295,10 +314,12 @@ async def _bucket(client: SimulatedClient, operation: Operation) -> None:
         path = b"/create/bucket/" if operation.kind == "bucket_create" else b"/delete/bucket/"
         request = requests.fields(path, name=name)
     client.history.begin_change(name)
-    answer = await client.request(operation, request)
-    deletes = operation.kind == "bucket_delete"
-    outcome = outcome_of(answer)
-    change = BucketChange(name, deletes, begun, client.now(), outcome, farewell=answer.farewell)
+    response = await client.request(operation, request)
+    is_delete = operation.kind == "bucket_delete"
+    outcome = outcome_of(response)
+    change = BucketChange(
+        name, is_delete, started_at, client.now(), outcome, farewell=response.farewell
+    )
     client.history.change(change)
 
 
@@ -306,14 +327,14 @@ async def _set_code(client: SimulatedClient, operation: Operation) -> None:
     await client.request(operation, requests.put_code(operation.bucket, operation.options))
 
 
-def outcome_of(answer: Response) -> Outcome:
+def outcome_of(response: Response) -> Outcome:
     """Classify a write as acknowledged, rejected or indeterminate from its response."""
-    if 200 <= answer.status < 300:
+    if 200 <= response.status < 300:
         return "acked"
-    if not answer.sent:
+    if not response.sent:
         return "refused"
     # After a retry, an error may apply only to the second attempt.
-    if not answer.again and (400 <= answer.status < 500 or answer.status == 501):
+    if not response.again and (400 <= response.status < 500 or response.status == 501):
         return "refused"
     return "unknown"
 
@@ -322,15 +343,15 @@ def _write_request(history: History, operation: Operation, write: Write) -> byte
     bucket = operation.bucket
     key = operation.key
     options = operation.options
-    given = {"bucket": bucket, "name": key}
+    fields = {"bucket": bucket, "name": key}
     if operation.kind == "create":
-        return requests.form(b"/create/file/", write.body, **given)
+        return requests.form(b"/create/file/", write.body, **fields)
     if operation.kind in ("update", "erase"):
         if write.context:
-            given["context"] = write.context
+            fields["context"] = write.context
         if operation.kind == "erase":
-            return requests.fields(b"/delete/file/", **given)
-        return requests.form(b"/update/file/", write.body, **given)
+            return requests.fields(b"/delete/file/", **fields)
+        return requests.form(b"/update/file/", write.body, **fields)
     headers = [(b"X-Dynamo-Context", write.context.encode())] if write.context else []
     if write.needs:
         headers.append((b"If-Match", b'"%s"' % history.writes[write.needs].etag.encode()))

@@ -68,13 +68,13 @@ class Races(Script):
         buckets = rng.choices(list(EXACT), SHARES, k=rng.randint(1, 4))
         files = [(bucket, f"f/race{number}") for number, bucket in enumerate(buckets)]
         for _ in range(RACES):
-            at = rng.uniform(0.0, seconds)
-            entry = self._race(at, *rng.choice(files))
+            start_s = rng.uniform(0.0, seconds)
+            coordinator = self._race(start_s, *rng.choice(files))
             if not links and rng.random() < OWN_FAULTS_SHARE:
-                begins = at + rng.uniform(0.001, 0.015)
-                lasts = rng.uniform(0.05, 3.0)
+                fault_start_s = start_s + rng.uniform(0.001, 0.015)
+                duration_s = rng.uniform(0.05, 3.0)
                 kind = rng.choice(OWN_FAULTS)
-                self.faults.append(PlannedFault(begins, kind, (entry,), lasts))
+                self.faults.append(PlannedFault(fault_start_s, kind, (coordinator,), duration_s))
         for fault in rng.sample(faults, min(len(faults), RACES // 2)):
             file = rng.choice(files)
             self._race(fault.at - rng.uniform(0.0, 0.015), *file)
@@ -82,25 +82,25 @@ class Races(Script):
         for number in range(FRESH_FILES):
             self._race_with_purge(rng.uniform(0.0, seconds), buckets[0], f"f/fresh{number}")
 
-    def _race(self, at: float, bucket: str, key: str) -> str:
+    def _race(self, start_s: float, bucket: str, key: str) -> str:
         """Add concurrent operations on one key, and return the coordinator of the first."""
         rng = self.rng
-        first = len(self.operations)
-        spread = rng.choice(SPREADS_S)
+        first_index = len(self.operations)
+        spread_s = rng.choice(SPREADS_S)
         for kind in rng.choices(list(WEIGHTS), list(WEIGHTS.values()), k=rng.randint(*RACERS)):
-            self._add(at + rng.uniform(0.0, spread), kind, bucket, key)
-        return self.operations[first].entry
+            self._add(start_s + rng.uniform(0.0, spread_s), kind, bucket, key)
+        return self.operations[first_index].entry
 
-    def _race_with_purge(self, at: float, bucket: str, key: str) -> None:
+    def _race_with_purge(self, start_s: float, bucket: str, key: str) -> None:
         """Add writes that recreate a deleted file while its tombstone is being purged.
 
         The requests carry no idempotency keys, which would delay the purge.
         """
-        self._add(at, "put", bucket, key, is_hasty=False)
-        self._add(at + 0.1, "delete", bucket, key, is_hasty=False)
-        at += self.rng.uniform(0.2, 5.0)
+        self._add(start_s, "put", bucket, key, is_hasty=False)
+        self._add(start_s + 0.1, "delete", bucket, key, is_hasty=False)
+        start_s += self.rng.uniform(0.2, 5.0)
         for kind in ("create_if", "create_if", "get"):
-            self._add(at + self.rng.uniform(0.0, 0.01), kind, bucket, key)
+            self._add(start_s + self.rng.uniform(0.0, 0.01), kind, bucket, key)
 
     def _add(self, at: float, kind: str, bucket: str, key: str, *, is_hasty: bool = True) -> None:
         rng = self.rng

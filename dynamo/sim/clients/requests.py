@@ -26,22 +26,22 @@ def second_attempt(request: bytes) -> bytes:
     return request.replace(FIRST_ATTEMPT[1], b"attempt=2; max=2", 1)
 
 
-def fields(path: bytes, **given: str) -> bytes:
+def fields(path: bytes, **form_fields: str) -> bytes:
     """Build a URL-encoded form POST."""
-    return request_bytes(b"POST", path, _FIELDS, urlencode(given, quote_via=quote).encode())
+    return request_bytes(b"POST", path, _FIELDS, urlencode(form_fields, quote_via=quote).encode())
 
 
-def form(path: bytes, file: bytes, **given: str) -> bytes:
+def form(path: bytes, file: bytes, **form_fields: str) -> bytes:
     """Build a multipart form POST, with the file as the last field."""
     parts = []
-    for name, value in given.items():
-        head = b'--%s\r\nContent-Disposition: form-data; name="%s"\r\n\r\n'
-        parts.append(head % (_BOUNDARY, name.encode()) + value.encode() + b"\r\n")
-    head = (
+    for name, value in form_fields.items():
+        field_head = b'--%s\r\nContent-Disposition: form-data; name="%s"\r\n\r\n'
+        parts.append(field_head % (_BOUNDARY, name.encode()) + value.encode() + b"\r\n")
+    file_head = (
         b'--%s\r\nContent-Disposition: form-data; name="file"; filename="f"\r\n'
         b"Content-Type: application/octet-stream\r\n\r\n"
     )
-    parts.append(head % _BOUNDARY + file + b"\r\n--" + _BOUNDARY + b"--\r\n")
+    parts.append(file_head % _BOUNDARY + file + b"\r\n--" + _BOUNDARY + b"--\r\n")
     return request_bytes(b"POST", path, _FORM, b"".join(parts))
 
 

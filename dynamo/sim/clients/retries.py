@@ -44,108 +44,142 @@ def draw(seed: int, *, links: bool) -> Plan:
     """Generate a seed's plan. If `links`, use only network faults."""
     rng = Random(f"{seed}:retries")
     names = [f"n{number}" for number in range(1, rng.choice(SIZES) + 1)]
-    drawing = _Drawing(rng, names, CLIENTS)
+    script = _Drawing(rng, names, CLIENTS)
     error_s = rng.choice(CLOCK_ERRORS_S)
-    drawing.faults.append(PlannedFault(0.0, "clock_jump", ("n1",), SECONDS, error_s))
-    at = FIRST_S
-    while at < SECONDS - 6.0:
-        at += drawing.hitch(at, links=links) + 1.5
-    drawing.outlast_by_writes(rng.uniform(0.0, SECONDS - 10.0))
+    script.faults.append(PlannedFault(0.0, "clock_jump", ("n1",), SECONDS, error_s))
+    start_s = FIRST_S
+    while start_s < SECONDS - 6.0:
+        start_s += script.hitch(start_s, links=links) + 1.5
+    script.outlast_by_writes(rng.uniform(0.0, SECONDS - 10.0))
     if rng.random() < TIME_PASSES_SHARE:
-        drawing.outlast_by_time(SECONDS - 1.0)
+        script.outlast_by_time(SECONDS - 1.0)
     return Plan(
         seed=seed,
         size=len(names),
         clients=CLIENTS,
         seconds=SECONDS,
-        operations=in_order(drawing.operations),
-        faults=tuple(drawing.faults),
+        operations=in_order(script.operations),
+        faults=tuple(script.faults),
     )
 
 
 class _Drawing(Script):
-    def hitch(self, at: float, *, links: bool) -> float:
+    def hitch(self, start_s: float, *, links: bool) -> float:
         """Add a brief node fault with overlapping requests. Return its duration in seconds."""
         rng = self.rng
-        slow = rng.choice(("n1", "n1", *self.names[:3]))
-        others = [name for name in self.names if name != slow]
-        lasts = rng.choice((1.0, 1.0, 1.0, 4.0)) * rng.uniform(0.3, 1.0)
+        slow_node = rng.choice(("n1", "n1", *self.names[:3]))
+        other_nodes = [name for name in self.names if name != slow_node]
+        duration_s = rng.choice((1.0, 1.0, 1.0, 4.0)) * rng.uniform(0.3, 1.0)
         kind = "hold" if links else rng.choice(("hold", "hold", "pause", "kill"))
-        self.faults.append(PlannedFault(at, kind, (slow,), lasts))
-        if len(others) > 2 and rng.random() < 0.4:
+        self.faults.append(PlannedFault(start_s, kind, (slow_node,), duration_s))
+        if len(other_nodes) > 2 and rng.random() < 0.4:
             # A retry stored only on fallbacks is invisible to the first attempt.
-            away = tuple(rng.sample(others, 2))
-            longer = lasts + rng.uniform(0.0, 0.5)
-            self.faults.append(PlannedFault(at, "partition", away, longer))
+            isolated_nodes = tuple(rng.sample(other_nodes, 2))
+            partition_s = duration_s + rng.uniform(0.0, 0.5)
+            self.faults.append(PlannedFault(start_s, "partition", isolated_nodes, partition_s))
         for client in range(CLIENTS - 1):
             file = self._file(client, rng.choices(list(SHARES), list(SHARES.values()))[0])
-            self._overlap(at, slow, others, file)
+            self._overlap(start_s, slow_node, other_nodes, file)
             for _ in range(2):
-                self._add(at + lasts + rng.uniform(0.0, 0.5), "get", self.names, **file)
+                self._add(start_s + duration_s + rng.uniform(0.0, 0.5), "get", self.names, **file)
         self._repeat(
-            at - 0.4, self._file(CLIENTS - 1, rng.choice(DEDUPLICATING_BUCKETS)), rng.randint(0, 3)
+            start_s - 0.4,
+            self._file(CLIENTS - 1, rng.choice(DEDUPLICATING_BUCKETS)),
+            rng.randint(0, 3),
         )
-        return lasts
+        return duration_s
 
-    def outlast_by_writes(self, at: float) -> None:
+    def outlast_by_writes(self, start_s: float) -> None:
         """Add a write that is resent after later writes have evicted its idempotency key."""
         file = self._file(CLIENTS - 1, self.rng.choice(("exact", "strict", "plain")))
-        self._repeat(at, file, REPLACED_MAX + 2, "repeat_late")
+        self._repeat(start_s, file, REPLACED_MAX + 2, "repeat_late")
 
-    def outlast_by_time(self, at: float) -> None:
+    def outlast_by_time(self, start_s: float) -> None:
         """Add writes that are resent after their idempotency keys have expired."""
         jump_s = RETRIED_MS / 1000 + 60.0
-        self.faults += [PlannedFault(at, "clock_jump", (n,), LASTING_S, jump_s) for n in self.names]
+        self.faults += [
+            PlannedFault(start_s, "clock_jump", (n,), LASTING_S, jump_s) for n in self.names
+        ]
         for client, bucket in enumerate(DEDUPLICATING_BUCKETS):
             file = self._file(client, bucket)
-            first = self._add_repeatable(at - 1.0, "put", **file)
-            last = self._add_repeatable(at + 0.1, "put", **file)
-            last = self._add_repeatable(at + 0.1, "put", after=last, **file)
-            self._add(at + 0.1, "repeat_late", self.names, after=last, of=first, **file)
+            first_number = self._add_repeatable(start_s - 1.0, "put", **file)
+            last_number = self._add_repeatable(start_s + 0.1, "put", **file)
+            last_number = self._add_repeatable(start_s + 0.1, "put", after=last_number, **file)
+            self._add(
+                start_s + 0.1, "repeat_late", self.names, after=last_number, of=first_number, **file
+            )
 
-    def _overlap(self, at: float, slow: str, others: Sequence[str], file: dict[str, Any]) -> None:
-        """Add a write that reaches the node `slow` just before its fault, and follow-up
-        requests."""
+    def _overlap(
+        self, start_s: float, slow_node: str, other_nodes: Sequence[str], file: dict[str, Any]
+    ) -> None:
+        """Add a write that reaches `slow_node` just before its fault, and follow-up requests."""
         rng = self.rng
         bucket = file["bucket"]
-        self._add(at - 0.4, "put", [slow], **file)
-        at -= rng.uniform(-0.002, 0.006)
+        self._add(start_s - 0.4, "put", [slow_node], **file)
+        start_s -= rng.uniform(-0.002, 0.006)
         has_context = bucket not in EXACT and rng.random() < 0.5
-        hasty = {"patience": rng.choice(CLIENT_TIMEOUTS_S), "again": rng.choice(others)}
+        retry_fields = {"patience": rng.choice(CLIENT_TIMEOUTS_S), "again": rng.choice(other_nodes)}
         kind = rng.choice(("put", "put", "delete"))
-        last = self._add(at, kind, [slow], seen=has_context and rng.random() < 0.4, **hasty, **file)
+        last_number = self._add(
+            start_s,
+            kind,
+            [slow_node],
+            seen=has_context and rng.random() < 0.4,
+            **retry_fields,
+            **file,
+        )
         if rng.random() < 0.3:
-            self._add_repeatable(at + rng.uniform(0.0, 0.01), "put", **file)
+            self._add_repeatable(start_s + rng.uniform(0.0, 0.01), "put", **file)
         kinds = ["put", "put", "delete"]
         if bucket in EXACT:
             kinds += ["replace_if", "replace_if", "create_if"]
         if bucket == "versioned" and rng.random() < 0.5:
             kinds += ["delete_version"] * 4
         for kind in rng.choices(kinds, k=2):
-            last = self._add(at, "get", others, after=last, **file)
-            again = rng.choice(("", *others))
-            last = self._add(at, kind, others, after=last, seen=has_context, again=again, **file)
-        self._add(at, "versions" if bucket == "versioned" else "get", others, after=last, **file)
+            last_number = self._add(start_s, "get", other_nodes, after=last_number, **file)
+            retry_node = rng.choice(("", *other_nodes))
+            last_number = self._add(
+                start_s,
+                kind,
+                other_nodes,
+                after=last_number,
+                seen=has_context,
+                again=retry_node,
+                **file,
+            )
+        self._add(
+            start_s,
+            "versions" if bucket == "versioned" else "get",
+            other_nodes,
+            after=last_number,
+            **file,
+        )
 
-    def _repeat(self, at: float, file: dict[str, Any], between: int, kind: str = "repeat") -> None:
-        """Add a write that is resent after its acknowledgement and `between` intervening writes."""
-        last = self._add_repeatable(at, "put", **file)
-        first = self.rng.choice(("put", "put", "delete"))
-        repeated = last = self._add_repeatable(at, first, after=last, **file)
-        for _ in range(between):
-            last = self._add_repeatable(at, "put", after=last, **file)
-        last = self._add(at + 0.5, kind, self.names, after=last, of=repeated, **file)
-        self._add(at + 0.5, "get", self.names, after=last, **file)
+    def _repeat(
+        self, start_s: float, file: dict[str, Any], writes_between: int, kind: str = "repeat"
+    ) -> None:
+        """Add a write that is resent after its acknowledgement and `writes_between` others."""
+        last_number = self._add_repeatable(start_s, "put", **file)
+        write_kind = self.rng.choice(("put", "put", "delete"))
+        repeated_number = last_number = self._add_repeatable(
+            start_s, write_kind, after=last_number, **file
+        )
+        for _ in range(writes_between):
+            last_number = self._add_repeatable(start_s, "put", after=last_number, **file)
+        last_number = self._add(
+            start_s + 0.5, kind, self.names, after=last_number, of=repeated_number, **file
+        )
+        self._add(start_s + 0.5, "get", self.names, after=last_number, **file)
 
     def _file(self, client: int, bucket: str) -> dict[str, Any]:
         """Return the `Operation` fields for a client and a fresh key."""
         return {"client": client, "bucket": bucket, "key": f"f/{len(self.operations)}"}
 
-    def _add_repeatable(self, at: float, kind: str, **fields: Any) -> int:
-        return self._add(at, kind, self.names, again=self.rng.choice(self.names), **fields)
+    def _add_repeatable(self, start_s: float, kind: str, **fields: Any) -> int:
+        return self._add(start_s, kind, self.names, again=self.rng.choice(self.names), **fields)
 
-    def _add(self, at: float, kind: str, entries: Sequence[str], **fields: Any) -> int:
-        """Add an operation with a random coordinator from `entries`, and return its number."""
-        entry = self.rng.choice(entries)
+    def _add(self, at: float, kind: str, coordinators: Sequence[str], **fields: Any) -> int:
+        """Add an operation through one of `coordinators`, and return its number."""
+        coordinator = self.rng.choice(coordinators)
         size = 70_000 if self.rng.random() < 0.03 else 40
-        return self.add(at, kind, entry=entry, size=size, **fields)
+        return self.add(at, kind, entry=coordinator, size=size, **fields)

@@ -122,18 +122,18 @@ def draw(
 
     `members` is the minimum ring size during the run, or 0 for all nodes.
     """
-    drawing = _Drawing(rng, names, clients, members or len(names))
+    script = _Drawing(rng, names, clients, members or len(names))
     keys = {bucket: _keys(rng, bucket) for bucket in SHARES}
-    for at in sorted(rng.uniform(0.0, seconds) for _ in range(int(seconds * rate * 0.9))):
-        drawing.operation(at, keys)
+    for start_s in sorted(rng.uniform(0.0, seconds) for _ in range(int(seconds * rate * 0.9))):
+        script.operation(start_s, keys)
     for number in range(AGAIN):
-        drawing.again(number, seconds)
+        script.again(number, seconds)
     # Drop operations past the end of the run, except the shared-chunk sequence below.
-    made = in_order(drawing.operations, seconds)
-    count = len(drawing.operations)
+    operations = in_order(script.operations, seconds)
+    count = len(script.operations)
     if rng.random() < TWINS_SHARE:
-        drawing.twins(rng.uniform(0.0, seconds * 0.8))
-    return in_order((*made, *drawing.operations[count:]))
+        script.twins(rng.uniform(0.0, seconds * 0.8))
+    return in_order((*operations, *script.operations[count:]))
 
 
 def around(
@@ -149,32 +149,34 @@ def around(
     - Clock jump or restart: new writes must still supersede stored ones.
     - Ring change: read and write a strict-quorum bucket throughout.
     """
-    drawing = _Around(rng, names, clients, first)
+    script = _Around(rng, names, clients, first)
     for fault in faults:
         node = fault.targets[0]
-        end = fault.at + fault.seconds
-        rest = [name for name in names if name not in fault.targets]
+        end_s = fault.at + fault.seconds
+        other_nodes = [name for name in names if name not in fault.targets]
         if fault.kind in ("wipe", "roll_back"):
-            drawing.loss(fault, node)
+            script.loss(fault, node)
         elif fault.kind == "record_flip":
-            drawing.reads(fault.at, 4.0, node)
+            script.reads(fault.at, 4.0, node)
         elif fault.kind == "partition" and fault.seconds == LASTING_S:
-            drawing.late(fault.at, rest)
-        elif fault.kind == "partition" and any(_apart(fault, other) for other in faults):
-            drawing.apart(fault, end, rest)
+            script.late(fault.at, other_nodes)
+        elif fault.kind == "partition" and any(
+            _apart(fault, other_fault) for other_fault in faults
+        ):
+            script.apart(fault, end_s, other_nodes)
         elif fault.kind in RING_KINDS:
-            drawing.moves(fault.at)
+            script.moves(fault.at)
         elif fault.kind == "clock_jump":
             for _ in range(CLOCK_WRITES):
-                drawing.write(fault.at + rng.uniform(0.0, fault.seconds), node, "latest")
+                script.write(fault.at + rng.uniform(0.0, fault.seconds), node, "latest")
             # The node's timestamps may be too far ahead for its peers' hybrid logical clocks to
             # adopt.
             for _ in range(CLOCK_WRITES):
-                drawing.write(end + rng.uniform(0.1, 5.0), rng.choice(rest), "latest")
+                script.write(end_s + rng.uniform(0.1, 5.0), rng.choice(other_nodes), "latest")
         elif fault.kind in ("kill", "stop", "power_cut"):
             for _ in range(CLOCK_WRITES):
-                drawing.write(end + rng.uniform(0.5, 5.0), node, "latest")
-    return tuple(drawing.operations)
+                script.write(end_s + rng.uniform(0.5, 5.0), node, "latest")
+    return tuple(script.operations)
 
 
 def lives(
@@ -185,55 +187,73 @@ def lives(
     Objects of a deleted bucket must not appear in its successor.
     """
     script = Script(rng, names, clients, first)
-    at = rng.uniform(0.0, 4.0)
-    while at < seconds:
+    start_s = rng.uniform(0.0, 4.0)
+    while start_s < seconds:
         client = script.any_client()
         for kind in ("bucket_put", "put", "put", "bucket_delete", "bucket_put", "get", "get"):
             key = "" if kind.startswith("bucket_") else f"f/h{len(script.operations) % 2}"
-            entry = rng.choice(names)
+            coordinator = rng.choice(names)
             size = rng.randint(*SMALL) if kind == "put" else 0
-            script.add(at, kind, client=client, entry=entry, bucket=REBORN, key=key, size=size)
-            at += rng.uniform(0.1, 0.4)
-        at += rng.uniform(2.0, 8.0)
+            script.add(
+                start_s, kind, client=client, entry=coordinator, bucket=REBORN, key=key, size=size
+            )
+            start_s += rng.uniform(0.1, 0.4)
+        start_s += rng.uniform(2.0, 8.0)
     return in_order(script.operations, seconds)
 
 
-def _apart(fault: PlannedFault, other: PlannedFault) -> bool:
+def _apart(fault: PlannedFault, other_fault: PlannedFault) -> bool:
     """Return whether a network partition ends just before a record is damaged on another node."""
-    close = 0.0 < other.at - fault.at - fault.seconds < 0.5
-    return other.kind == "record_flip" and close and other.targets[0] not in fault.targets
+    is_close = 0.0 < other_fault.at - fault.at - fault.seconds < 0.5
+    return (
+        other_fault.kind == "record_flip"
+        and is_close
+        and other_fault.targets[0] not in fault.targets
+    )
 
 
 class _Around(Script):
     """Builds operations that are timed to coincide with faults."""
 
-    def write(self, at: float, entry: str, bucket: str, key: str = "f/h0", kind: str = "") -> None:
-        made = kind or ("create" if is_known(key) else self.rng.choice(("create", "put")))
+    def write(
+        self, start_s: float, coordinator: str, bucket: str, key: str = "f/h0", kind: str = ""
+    ) -> None:
+        write_kind = kind or ("create" if is_known(key) else self.rng.choice(("create", "put")))
         size = self.rng.randint(*SMALL)
-        self._do(at, made, entry, bucket, key, size=size, seen=made in ("delete", "update"))
+        self._do(
+            start_s,
+            write_kind,
+            coordinator,
+            bucket,
+            key,
+            size=size,
+            seen=write_kind in ("delete", "update"),
+        )
 
-    def _do(self, at: float, kind: str, entry: str, bucket: str, key: str, **more: Any) -> None:
-        client = more.pop("client") % self.clients if "client" in more else self.any_client()
-        self.add(at, kind, client=client, entry=entry, bucket=bucket, key=key, **more)
+    def _do(
+        self, start_s: float, kind: str, coordinator: str, bucket: str, key: str, **fields: Any
+    ) -> None:
+        client = fields.pop("client") % self.clients if "client" in fields else self.any_client()
+        self.add(start_s, kind, client=client, entry=coordinator, bucket=bucket, key=key, **fields)
 
     def loss(self, fault: PlannedFault, node: str) -> None:
         """Add requests to a node just before and just after it loses its disk."""
         rng = self.rng
-        end = fault.at + fault.seconds
-        last = end
-        span = min(6.0, fault.seconds)
+        end_s = fault.at + fault.seconds
+        lost_s = end_s
+        span_s = min(6.0, fault.seconds)
         if fault.kind == "wipe":
-            last = fault.at
-            span = 6.0
+            lost_s = fault.at
+            span_s = 6.0
         for _ in range(LOSS_WRITES):
-            self.write(last - rng.uniform(0.0, span), node, rng.choice(LOSS_BUCKETS))
+            self.write(lost_s - rng.uniform(0.0, span_s), node, rng.choice(LOSS_BUCKETS))
         for _ in range(2 * LOSS_WRITES):
-            self.write(end + rng.uniform(0.1, 5.0), node, rng.choice(LOSS_BUCKETS))
-        self.reads(end, 2.0, node)
+            self.write(end_s + rng.uniform(0.1, 5.0), node, rng.choice(LOSS_BUCKETS))
+        self.reads(end_s, 2.0, node)
         for number in range(OLD_WRITES):
-            self.old(f"f/old{number}", last, span, end, node)
+            self.old(f"f/old{number}", lost_s, span_s, end_s, node)
 
-    def old(self, key: str, last: float, span: float, end: float, node: str) -> None:
+    def old(self, key: str, lost_s: float, span_s: float, end_s: float, node: str) -> None:
         """Write with a stale context through a node that has just lost its disk.
 
         The context does not reveal the dots that the node issued later, yet it must not reuse them.
@@ -241,130 +261,148 @@ class _Around(Script):
         rng = self.rng
         client = self.any_client()
         size = rng.randint(*SMALL)
-        self._do(last - span - 0.5, "put", node, "wide", key, size=size)
-        self._do(last - span - 0.2, "get", node, "wide", key, client=client)
-        for part in (0.3, 0.6):
-            self._do(last - part * span, "put", node, "wide", key, size=size, client=client + 1)
-        at = end + rng.uniform(0.05, 1.0)
-        self._do(at, "put", node, "wide", key, size=size, seen=True, client=client)
+        self._do(lost_s - span_s - 0.5, "put", node, "wide", key, size=size)
+        self._do(lost_s - span_s - 0.2, "get", node, "wide", key, client=client)
+        for fraction in (0.3, 0.6):
+            self._do(
+                lost_s - fraction * span_s, "put", node, "wide", key, size=size, client=client + 1
+            )
+        start_s = end_s + rng.uniform(0.05, 1.0)
+        self._do(start_s, "put", node, "wide", key, size=size, seen=True, client=client)
 
-    def reads(self, at: float, span: float, entry: str) -> None:
+    def reads(self, start_s: float, span_s: float, coordinator: str) -> None:
         """Read hot keys with R=1."""
         rng = self.rng
         for _ in range(ALONE_READS):
             bucket = rng.choice(("plain", "strict", "fast", "wide"))
             key = rng.choice(OFTEN)
-            self._do(at + rng.uniform(0.0, span), "get", entry, bucket, key, options={"r": "1"})
+            self._do(
+                start_s + rng.uniform(0.0, span_s),
+                "get",
+                coordinator,
+                bucket,
+                key,
+                options={"r": "1"},
+            )
 
-    def late(self, at: float, rest: Sequence[str]) -> None:
+    def late(self, start_s: float, other_nodes: Sequence[str]) -> None:
         """Create, overwrite and delete keys during a partition that lasts until the end."""
         rng = self.rng
         for number in range(LATE_WRITES):
             bucket = rng.choice(("plain", "plain", "wide"))
             key = f"{KNOWN}late{number}"
-            then = at + rng.uniform(1.0, 8.0)
+            due_s = start_s + rng.uniform(1.0, 8.0)
             kind = "create"
             if number % 2:
-                self.write(at - rng.uniform(2.0, 8.0), rng.choice(self.names), bucket, key)
+                self.write(start_s - rng.uniform(2.0, 8.0), rng.choice(self.names), bucket, key)
                 kind = rng.choice(("update", "delete"))
-            self.write(then, rng.choice(rest), bucket, key, kind)
+            self.write(due_s, rng.choice(other_nodes), bucket, key, kind)
 
-    def moves(self, at: float) -> None:
+    def moves(self, start_s: float) -> None:
         """Write and read keys of a strict bucket while the ring changes."""
         rng = self.rng
         for number in range(MOVES):
             key = f"{KNOWN}moves{rng.randrange(MOVING_KEYS)}"
-            then = at + rng.uniform(0.0, MOVES_S)
-            entry = rng.choice(self.names)
+            due_s = start_s + rng.uniform(0.0, MOVES_S)
+            coordinator = rng.choice(self.names)
             if number % 3:
                 kind = rng.choice(("create", "update", "update", "delete"))
-                self.write(then, entry, "strict", key, kind)
+                self.write(due_s, coordinator, "strict", key, kind)
             else:
-                self._do(then, "get", entry, "strict", key)
+                self._do(due_s, "get", coordinator, "strict", key)
 
-    def apart(self, fault: PlannedFault, end: float, rest: Sequence[str]) -> None:
+    def apart(self, fault: PlannedFault, end_s: float, other_nodes: Sequence[str]) -> None:
         """Write keys during a partition, and read them afterwards through the isolated nodes."""
         rng = self.rng
         for number in range(APART_WRITES):
             key = f"{APART_KEYS}{number}"
-            at = fault.at + rng.uniform(0.3, 0.9) * fault.seconds
-            self.write(at, rng.choice(rest), "strict", key)
-            for entry in fault.targets:
-                self._do(end + rng.uniform(4.0, 17.0), "get", entry, "strict", key)
+            start_s = fault.at + rng.uniform(0.3, 0.9) * fault.seconds
+            self.write(start_s, rng.choice(other_nodes), "strict", key)
+            for coordinator in fault.targets:
+                self._do(end_s + rng.uniform(4.0, 17.0), "get", coordinator, "strict", key)
 
 
 def _keys(rng: Random, bucket: str) -> list[str]:
     """Return the keys of a bucket, with the hot ones first."""
     names = [f"h{number}" for number in range(HOT)]
     names += [rng.choice(ODD) if rng.random() < 0.3 else f"k{n}" for n in range(COLD)]
-    known = bucket != "latest"
+    has_causal_keys = bucket != "latest"
     return [
-        (KNOWN if known and number % 3 else "f/") + name
+        (KNOWN if has_causal_keys and number % 3 else "f/") + name
         for number, name in enumerate(dict.fromkeys(names))
     ]
 
 
 class _Drawing(Script):
-    """Builds the random workload. `members` is the minimum ring size."""
+    """Builds the random workload. `min_members` is the minimum ring size."""
 
-    def __init__(self, rng: Random, names: Sequence[str], clients: int, members: int) -> None:
+    def __init__(self, rng: Random, names: Sequence[str], clients: int, min_members: int) -> None:
         super().__init__(rng, names, clients)
-        self._members = members
+        self._members = min_members
 
-    def operation(self, at: float, keys: dict[str, list[str]]) -> None:
+    def operation(self, start_s: float, keys: dict[str, list[str]]) -> None:
         rng = self.rng
         kind = rng.choices(KINDS, list(WEIGHTS.values()))[0]
         if kind.startswith("bucket_"):
-            self._make(at, kind, rng.choice(CHURN))
+            self._make(start_s, kind, rng.choice(CHURN))
             return
         bucket = rng.choices(list(SHARES), list(SHARES.values()))[0]
-        of = keys[bucket]
-        key = rng.choice(of[:HOT]) if rng.random() < HOT_SHARE else rng.choice(of)
-        seen = kind in ("put", "delete", "update", "erase") and (
+        bucket_keys = keys[bucket]
+        key = rng.choice(bucket_keys[:HOT]) if rng.random() < HOT_SHARE else rng.choice(bucket_keys)
+        has_context = kind in ("put", "delete", "update", "erase") and (
             is_known(key) or rng.random() < 0.4
         )
         size = self._size(key) if kind in SIZED else 0
         options = self._options(kind, bucket)
-        self._make(at, kind, bucket, key=key, seen=seen, size=size, options=options)
+        self._make(start_s, kind, bucket, key=key, seen=has_context, size=size, options=options)
 
     def again(self, number: int, seconds: float) -> None:
         """Add operations that create a key, delete it with its context, and create it again."""
         bucket = ("plain", "strict", "fast", "wide")[number % 4]
-        at = self.rng.uniform(0.0, 2.0)
-        while at < seconds:
-            for kind, seen in (("create", False), ("delete", True)):
-                self._make(at, kind, bucket, key=f"{KNOWN}again{number}", seen=seen, size=40)
-                at += self.rng.uniform(0.05, 3.0)
+        start_s = self.rng.uniform(0.0, 2.0)
+        while start_s < seconds:
+            for kind, has_context in (("create", False), ("delete", True)):
+                self._make(
+                    start_s, kind, bucket, key=f"{KNOWN}again{number}", seen=has_context, size=40
+                )
+                start_s += self.rng.uniform(0.05, 3.0)
 
-    def twins(self, at: float) -> None:
+    def twins(self, start_s: float) -> None:
         """Create two objects that share a chunk, send a corrupt write, and delete one object.
 
         The other object must keep the shared chunk.
         """
         rng = self.rng
         bucket = rng.choice(("plain", "strict", "fast", "wide"))
-        kinds = (("create", 0), ("create", 1), ("spoilt", rng.randrange(2)), ("delete", 0))
-        for kind, twin in kinds:
+        steps = (("create", 0), ("create", 1), ("spoilt", rng.randrange(2)), ("delete", 0))
+        for kind, object_index in steps:
             size = rng.randint(*TWINS) if kind in SIZED else 0
-            self._make(at, kind, bucket, key=f"{KNOWN}twin{twin}", seen=kind == "delete", size=size)
-            at += rng.uniform(1.0, 4.0)
+            self._make(
+                start_s,
+                kind,
+                bucket,
+                key=f"{KNOWN}twin{object_index}",
+                seen=kind == "delete",
+                size=size,
+            )
+            start_s += rng.uniform(1.0, 4.0)
 
-    def _make(self, at: float, kind: str, bucket: str, **more: Any) -> None:
+    def _make(self, start_s: float, kind: str, bucket: str, **fields: Any) -> None:
         client = self.any_client()
-        entry = self.rng.choice(self.names)
-        self.add(at, kind, client=client, entry=entry, bucket=bucket, **more)
+        coordinator = self.rng.choice(self.names)
+        self.add(start_s, kind, client=client, entry=coordinator, bucket=bucket, **fields)
 
     def _size(self, key: str) -> int:
         rng = self.rng
-        die = self.rng.random()
-        cold = key.endswith(COLD_KEYS)
-        if die < (0.01 if cold else 0.002):
+        roll = self.rng.random()
+        is_cold = key.endswith(COLD_KEYS)
+        if roll < (0.01 if is_cold else 0.002):
             return rng.randint(*CHUNKS)
         # Cold keys are large more often. They are rarely replaced, so there are always some chunks
         # on the disks that a fault can damage.
-        if die < (0.2 if cold else 0.01):
+        if roll < (0.2 if is_cold else 0.01):
             return rng.randint(*LARGE)
-        return rng.choice(EDGES) if die > 0.995 else rng.randint(*SMALL)
+        return rng.choice(EDGES) if roll > 0.995 else rng.randint(*SMALL)
 
     def _options(self, kind: str, bucket: str) -> dict[str, str]:
         rng = self.rng
@@ -373,8 +411,8 @@ class _Drawing(Script):
         if rng.random() >= OPTIONS_SHARE:
             return {}
         n = min(BUCKETS.get(bucket, BucketProperties()).n or 3, self._members)
-        reads = kind not in ("put", "delete")
-        options = {"r" if reads else "w": str(rng.randint(1, n))}
+        is_read = kind not in ("put", "delete")
+        options = {"r" if is_read else "w": str(rng.randint(1, n))}
         if rng.random() < 0.3:
             options["timeout"] = rng.choice(("1.5", "3", "8"))
         if rng.random() < 0.2:

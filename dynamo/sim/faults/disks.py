@@ -70,7 +70,7 @@ class Disks:
         self._on: dict[int, PlannedFault] = {}
         self._snapshots: dict[int, Any] = {}
 
-    def begin(self, number: int, fault: PlannedFault) -> str:
+    def begin(self, fault_id: int, fault: PlannedFault) -> str:
         """Inject a fault. Return "", or the reason why it was skipped."""
         hosts = self._processes.free(fault)
         if not hosts:
@@ -80,28 +80,28 @@ class Disks:
             return f"{self._spoiled} has not recovered yet"
         if fault.kind.endswith("_flip"):
             return self._flip(host, fault.kind)
-        self._on[number] = fault
+        self._on[fault_id] = fault
         if fault.kind == "wipe":
-            self._processes.take_down(number, host.name, "kill")
+            self._processes.take_down(fault_id, host.name, "kill")
             self._lose(host, fault)
             self._oracle.spoiled(host.name)
         elif fault.kind == "roll_back":
-            self._processes.take_down(number, host.name, "kill")
-            self._snapshots[number] = host.drive.snapshot()
-            self._processes.restart_nodes_of(number)
+            self._processes.take_down(fault_id, host.name, "kill")
+            self._snapshots[fault_id] = host.drive.snapshot()
+            self._processes.restart_nodes_of(fault_id)
         else:
             self._follow(host)
         return ""
 
-    def end(self, number: int) -> None:
-        fault = self._on.pop(number, None)
+    def end(self, fault_id: int) -> None:
+        fault = self._on.pop(fault_id, None)
         if fault is None:
             return
         host = self._world.hosts[fault.targets[0]]
         if fault.kind == "wipe":
-            self._processes.restart_nodes_of(number)
+            self._processes.restart_nodes_of(fault_id)
         elif fault.kind == "roll_back":
-            self._roll_back(number, host)
+            self._roll_back(fault_id, host)
         else:
             self._follow(host)
 
@@ -114,38 +114,44 @@ class Disks:
 
     def rot(self) -> None:
         """Flip a bit in a record and a bit in a chunk of the same disk, if possible."""
-        running = [host for host in self._world.hosts.values() if host.node is not None]
-        self._rng.shuffle(running)
-        for host in running:
+        running_hosts = [host for host in self._world.hosts.values() if host.node is not None]
+        self._rng.shuffle(running_hosts)
+        for host in running_hosts:
             if self.may_damage(host.name):
-                why_not = [self._flip(host, kind) for kind in ("record_flip", "chunk_flip")]
-                if not all(why_not):
+                skip_reasons = [self._flip(host, kind) for kind in ("record_flip", "chunk_flip")]
+                if not all(skip_reasons):
                     return
 
     def _flip(self, host: Host, kind: str) -> str:
         """Flip a bit in data that a running peer can restore. Return "", or the reason for
         skipping."""
-        others = self._other_drives(host)
+        peer_drives = self._other_drives(host)
         if kind == "chunk_flip":
-            held = {drive: _held_chunks(drive.view()) for drive in others}
+            fallback_chunks = {drive: _held_chunks(drive.view()) for drive in peer_drives}
 
-            coded = _coded_chunks(host.drive.view(), [drive.view() for drive in others])
+            coded_chunks = _coded_chunks(host.drive.view(), [drive.view() for drive in peer_drives])
 
-            def is_spare(digest: bytes) -> bool:
-                keepers = [drive for drive in others if digest not in held[drive]]
-                return digest in coded or _whole_elsewhere(digest, keepers)
+            def is_recoverable(digest: bytes) -> bool:
+                owner_drives = [
+                    drive for drive in peer_drives if digest not in fallback_chunks[drive]
+                ]
+                return digest in coded_chunks or _whole_elsewhere(digest, owner_drives)
 
-            where = host.drive.flip_chunk(self._rng, is_spare)
-            some = (d for d in sorted(host.drive.chunks_written) if self._misreads.random() < 0.3)
-            host.drive.misread_chunks(filter(is_spare, some))
+            location = host.drive.flip_chunk(self._rng, is_recoverable)
+            sampled_chunks = (
+                digest
+                for digest in sorted(host.drive.chunks_written)
+                if self._misreads.random() < 0.3
+            )
+            host.drive.misread_chunks(filter(is_recoverable, sampled_chunks))
             self._world.schedule.callLater(MISREAD_S, host.drive.misread_chunks)
         else:
-            is_copied = partial(_is_replicated, others=[drive.view() for drive in others])
-            where = host.drive.flip_record(self._rng, is_copied, self._oracle.lags)
-        if where is None:
+            is_replicated = partial(_is_replicated, others=[drive.view() for drive in peer_drives])
+            location = host.drive.flip_record(self._rng, is_replicated, self._oracle.lags)
+        if location is None:
             return "no data on this disk has a copy elsewhere"
         self._oracle.spoiled(host.name, knowing=True)
-        self._world.trace.add(host.name, f"disk: {where} flips")
+        self._world.trace.add(host.name, f"disk: {location} flips")
         return ""
 
     def _other_drives(self, host: Host) -> list[SimulatedDrive]:
@@ -154,16 +160,16 @@ class Disks:
 
     def _lose(self, host: Host, fault: PlannedFault) -> None:
         if 0.5 < fault.amount < 1:
-            copies = host.config.replication.n
-            others = [drive.view() for drive in self._other_drives(host)]
-            host.drive.roll_back(_rebuilt(host.drive.snapshot(), self._rng, copies, others))
+            replicas = host.config.replication.n
+            peer_views = [drive.view() for drive in self._other_drives(host)]
+            host.drive.roll_back(_rebuilt(host.drive.snapshot(), self._rng, replicas, peer_views))
         else:
             host.drive.wipe()
 
-    def _roll_back(self, number: int, host: Host) -> None:
+    def _roll_back(self, fault_id: int, host: Host) -> None:
         if host.node is not None:
             self._world.kill(host.name)
-        host.drive.roll_back(self._snapshots.pop(number))
+        host.drive.roll_back(self._snapshots.pop(fault_id))
         self._oracle.spoiled(host.name)
         self._processes.rise(host.name)
         self._advise(host)
@@ -187,77 +193,92 @@ class Disks:
         drive.has_reserve = not any(f.kind == "disk_filled" for f in faults)
         drive.full = any(f.kind == "disk_full" for f in faults) or not drive.has_reserve
         drive.slow = max((f.amount for f in faults if f.kind == "disk_slow"), default=1.0)
-        stalled = any(f.kind == "disk_stalled" for f in faults)
-        if drive.stalled != stalled:
-            drive.stalled = stalled
+        is_stalled = any(f.kind == "disk_stalled" for f in faults)
+        if drive.stalled != is_stalled:
+            drive.stalled = is_stalled
 
 
 def _rebuilt(
-    before: DriveSnapshot, rng: Random, copies: int, others: list[StoreView]
+    snapshot: DriveSnapshot, rng: Random, replicas: int, peer_views: list[StoreView]
 ) -> DriveSnapshot:
     """Drop random row ranges from a snapshot, and return the store as rebuilt from the rest.
 
-    Records and bodies without a replica in `others` are spared, since their loss would correctly
-    cause 503 responses.
+    Records and bodies without a replica in `peer_views` are spared, since their loss would
+    correctly cause 503 responses.
     """
     engine = MemoryEngine()
-    rebuild = Rebuild(None, engine, is_alone=False, copies=copies)
-    for name, table in before.tables.items():
+    rebuild = Rebuild(None, engine, is_alone=False, copies=replicas)
+    for table_name, table in snapshot.tables.items():
         keys = list(table.keys)
         if keys and rng.random() < DAMAGED_PART:
-            first, last = sorted(rng.choices(keys, k=2))
-            rebuild.gaps[name].append(gap := Gap(first, last + b"\x00", "its pages are lost"))
-            keys = [key for key in keys if not gap.has(key) or _is_last_copy(name, key, others)]
-        if name == "meta":
+            first_key, last_key = sorted(rng.choices(keys, k=2))
+            rebuild.gaps[table_name].append(
+                gap := Gap(first_key, last_key + b"\x00", "its pages are lost")
+            )
+            keys = [
+                key
+                for key in keys
+                if not gap.has(key) or _is_last_copy(table_name, key, peer_views)
+            ]
+        if table_name == "meta":
             rebuild.meta = {key: table.values[key] for key in keys}
-        elif name not in DERIVED:
+        elif table_name not in DERIVED:
             for key in keys:
-                engine.tables[name].set(key, table.values[key])
-    given = RebuildInputs(
-        damage="", is_alone=False, copies=copies, actor_epoch=random_epoch(rng), facts={}
+                engine.tables[table_name].set(key, table.values[key])
+    inputs = RebuildInputs(
+        damage="", is_alone=False, copies=replicas, actor_epoch=random_epoch(rng), facts={}
     )
-    finish_store(rebuild, given)
-    return DriveSnapshot(engine.tables, before.chunks, engine.number())
+    finish_store(rebuild, inputs)
+    return DriveSnapshot(engine.tables, snapshot.chunks, engine.number())
 
 
-def _is_last_copy(table: str, row: bytes, others: list[StoreView]) -> bool:
-    return table in ("records", "bodies") and all(other.get(table, row) is None for other in others)
+def _is_last_copy(table: str, row: bytes, peer_views: list[StoreView]) -> bool:
+    return table in ("records", "bodies") and all(
+        view.get(table, row) is None for view in peer_views
+    )
 
 
 def _held_chunks(view: StoreView) -> set[bytes]:
     """Return the chunks that a node stores as a fallback, until hinted handoff."""
-    held = (record_rows.decode("held", row, data) for row, data in view.scan("held", b""))
-    return {digest for kept in held for digest in kept.record.chunk_digests()}
+    decoded_rows = (record_rows.decode("held", row, data) for row, data in view.scan("held", b""))
+    return {digest for decoded_row in decoded_rows for digest in decoded_row.record.chunk_digests()}
 
 
-def _coded_chunks(view: StoreView, others: list[StoreView]) -> set[bytes]:
+def _coded_chunks(view: StoreView, peer_views: list[StoreView]) -> set[bytes]:
     """Return the chunks of a node's fragments that erasure coding can reconstruct."""
-    found: set[bytes] = set()
+    digests: set[bytes] = set()
     for row, data in view.scan(FRAGMENTS, b""):
         fragment = FRAGMENT.decode(row, data)
-        kept = (record_rows.look(v, "records", row[:BASE_BYTES], fragment.key) for v in others)
-        if any(v.coded and v.chunks == fragment.chunks for k in kept for v in k.record.versions):
-            found.update(fragment.own_chunks)
-    return found
+        decoded_rows = (
+            record_rows.look(peer_view, "records", row[:BASE_BYTES], fragment.key)
+            for peer_view in peer_views
+        )
+        if any(
+            v.coded and v.chunks == fragment.chunks
+            for decoded_row in decoded_rows
+            for v in decoded_row.record.versions
+        ):
+            digests.update(fragment.own_chunks)
+    return digests
 
 
-def _whole_elsewhere(digest: bytes, others: list[SimulatedDrive]) -> bool:
+def _whole_elsewhere(digest: bytes, peer_drives: list[SimulatedDrive]) -> bool:
     """Return True if another disk has an intact replica of a chunk, and a record referencing it."""
-    for drive in others:
+    for drive in peer_drives:
         data = drive.chunks_durable.get(digest)
-        referred = drive.view().get("refs", digest) is not None
-        if referred and data is not None and digest_of(data) == digest:
+        is_referenced = drive.view().get("refs", digest) is not None
+        if is_referenced and data is not None and digest_of(data) == digest:
             return True
     return False
 
 
 def _is_replicated(table: str, row: bytes, value: bytes, others: list[StoreView]) -> bool:
     """Return True if another owner has the same record on its disk."""
-    kept = record_rows.decode(table, row, value)
-    if kept.is_corrupt:
+    decoded_row = record_rows.decode(table, row, value)
+    if decoded_row.is_corrupt:
         return False
-    for picture in others:
-        theirs = picture.get("records", row)
-        if theirs and record_rows.decode("records", row, theirs).record == kept.record:
+    for view in others:
+        peer_data = view.get("records", row)
+        if peer_data and record_rows.decode("records", row, peer_data).record == decoded_row.record:
             return True
     return False

@@ -36,10 +36,10 @@ KINDS: dict[str, str] = {**FAILURES, **RING_KINDS, **HOST_DISK_KINDS}
 STAGED = frozenset(("hold", "disk_filled", *FIREWALLS))
 """Fault types that `dynamo.sim.faults.pauses` generates, together with matching client requests."""
 
-SECONDS_MIN, SECONDS_MAX = 0.05, 60.0
+SECONDS_MIN = 0.05
+SECONDS_MAX = 60.0
 """The shortest and the longest duration of a fault."""
 ONCE = frozenset(("reset", "half_open", "chunk_flip", "record_flip"))
-"""Instantaneous fault types."""
 CRASHES = frozenset(("kill", "stop", "power_cut", "relapse", "crash_many"))
 """Fault types that only stop and restart nodes."""
 PAIRED = frozenset(("reset", "half_open"))
@@ -51,11 +51,10 @@ LAST = ("partition", "partition", "isolate", "kill", "power_cut")
 """Choices for the final fault, which lasts until the end of the run."""
 LAST_S = (8.0, 20.0)
 """How long before the end of the run the final fault starts (minimum, maximum)."""
-BEFORE_FLIP_S, AFTER_FLIP_S = 8.0, 18.0
-"""Durations of the partitions before (`BEFORE_FLIP_S`) and after (`AFTER_FLIP_S`) a bit flip.
-
-`AFTER_FLIP_S` is long enough for the isolated peers to be declared dead.
-"""
+BEFORE_FLIP_S = 8.0
+"""Duration of the partition before a bit flip."""
+AFTER_FLIP_S = 18.0
+"""Duration of the partition after it; long enough for the isolated peers to be declared dead."""
 HOLD_S = 0.01
 """Polling interval for nodes returning from a partition."""
 
@@ -83,22 +82,22 @@ def draw(
     if not kinds:
         return ()
     rng.shuffle(kinds)
-    frail = rng.choice(names)
-    single = rng.random() < 0.3
-    faults = rng.randint(1, 14)
-    made = []
-    at = rng.uniform(0.0, 5.0)
-    for number in range(faults):
+    victim = rng.choice(names)
+    is_sequential = rng.random() < 0.3
+    fault_count = rng.randint(1, 14)
+    faults = []
+    start_s = rng.uniform(0.0, 5.0)
+    for index in range(fault_count):
         # First one fault of each kind that this seed uses, then random ones.
-        kind = kinds[number % len(kinds)] if number < len(kinds) else rng.choice(kinds)
-        if not single:
-            at = rng.uniform(0.0, seconds * 0.95)
-        fault = _fault(rng, kind, at, names, frail)
-        if single and fault.at >= seconds:
+        kind = kinds[index % len(kinds)] if index < len(kinds) else rng.choice(kinds)
+        if not is_sequential:
+            start_s = rng.uniform(0.0, seconds * 0.95)
+        fault = _fault(rng, kind, start_s, names, victim)
+        if is_sequential and fault.at >= seconds:
             break
-        made.append(fault)
-        at += fault.seconds + rng.uniform(0.0, 10.0)
-    return tuple(sorted(made, key=lambda fault: fault.at))
+        faults.append(fault)
+        start_s += fault.seconds + rng.uniform(0.0, 10.0)
+    return tuple(sorted(faults, key=lambda fault: fault.at))
 
 
 def draw_changes(
@@ -109,42 +108,42 @@ def draw_changes(
     If `links` is set, generate only joins and graceful decommissions.
     """
     kinds = ("join", "join", "rejoin", "leave", "leave", "remove", "remove", "replace", "reweigh")
-    frail = rng.choice(names[:founders])
-    spare = list(names[founders:])
-    rng.shuffle(spare)
-    apart = rng.random() < 0.5
-    at = rng.uniform(1.0, 15.0)
-    made = []
-    for number in range(rng.randint(2, 6)):
+    victim = rng.choice(names[:founders])
+    spare_nodes = list(names[founders:])
+    rng.shuffle(spare_nodes)
+    is_sequential = rng.random() < 0.5
+    start_s = rng.uniform(1.0, 15.0)
+    faults = []
+    for index in range(rng.randint(2, 6)):
         kind = rng.choice(("join", "leave") if links else kinds)
-        if not number and rng.random() < 0.5:
+        if not index and rng.random() < 0.5:
             kind = "join"
         if kind in COMING:
             # All nodes are possible, because a node that has left may join again.
-            targets = rng.sample(list(names), 2) if rng.random() < 0.5 else spare[:2]
+            targets = rng.sample(list(names), 2) if rng.random() < 0.5 else spare_nodes[:2]
             targets = targets[: rng.choice((1, 1, 2))]
         else:
-            targets = [frail if kind == "replace" else rng.choice(names)]
-        if not apart:
-            at = rng.uniform(1.0, seconds * 0.9)
-        lasts = rng.uniform(12.0, 40.0) if kind not in COMING else rng.uniform(10.0, 12.0)
-        fault = _fault(rng, kind, at, targets, frail)
-        made.append(attrs.evolve(fault, targets=tuple(targets), seconds=round(lasts, 3)))
+            targets = [victim if kind == "replace" else rng.choice(names)]
+        if not is_sequential:
+            start_s = rng.uniform(1.0, seconds * 0.9)
+        duration_s = rng.uniform(12.0, 40.0) if kind not in COMING else rng.uniform(10.0, 12.0)
+        fault = _fault(rng, kind, start_s, targets, victim)
+        faults.append(attrs.evolve(fault, targets=tuple(targets), seconds=round(duration_s, 3)))
         if rng.random() < 0.6:
-            made.append(_slowdown(rng, at, names, links))
-        at += rng.uniform(4.0, 25.0)
-    return tuple(sorted((f for f in made if f.at < seconds), key=lambda fault: fault.at))
+            faults.append(_slowdown(rng, start_s, names, links))
+        start_s += rng.uniform(4.0, 25.0)
+    return tuple(sorted((f for f in faults if f.at < seconds), key=lambda fault: fault.at))
 
 
-def _slowdown(rng: Random, at: float, names: Sequence[str], links: bool) -> PlannedFault:
+def _slowdown(rng: Random, start_s: float, names: Sequence[str], links_only: bool) -> PlannedFault:
     """Generate a fault that slows one node, to prolong a ring change."""
-    kind = "latency" if links else rng.choice(("latency", "disk_slow", "slow", "stream_stall"))
-    lasts = rng.uniform(2.0, 10.0)
-    fault = _fault(rng, kind, max(at + rng.uniform(-1.0, 1.0), 0.0), names, rng.choice(names))
+    kind = "latency" if links_only else rng.choice(("latency", "disk_slow", "slow", "stream_stall"))
+    duration_s = rng.uniform(2.0, 10.0)
+    fault = _fault(rng, kind, max(start_s + rng.uniform(-1.0, 1.0), 0.0), names, rng.choice(names))
     targets = (rng.choice(names),)
     amount = {"latency": 0.3, "disk_slow": 100.0}.get(kind)
     amount = fault.amount if amount is None else round(amount * rng.uniform(0.3, 2.0), 3)
-    return attrs.evolve(fault, targets=targets, seconds=round(lasts, 3), amount=amount)
+    return attrs.evolve(fault, targets=targets, seconds=round(duration_s, 3), amount=amount)
 
 
 def draw_last(
@@ -154,50 +153,52 @@ def draw_last(
     if rng.random() < 0.5:
         return ()
     kind = rng.choice(("partition", "isolate") if links else LAST)
-    at = seconds - rng.uniform(*LAST_S)
+    start_s = seconds - rng.uniform(*LAST_S)
     # Isolate the largest possible minority, so that some keys have only one reachable owner.
     count = max(1, (len(names) - 1) // 2) if kind == "partition" else 1
     kind = "partition" if kind == "isolate" else kind
     targets = tuple(rng.sample(list(names), count))
-    return (rounded_fault(at, kind, targets, LASTING_S),)
+    return (rounded_fault(start_s, kind, targets, LASTING_S),)
 
 
 def draw_around_flips(
-    rng: Random, drawn: Sequence[PlannedFault], *, names: Sequence[str]
+    rng: Random, planned_faults: Sequence[PlannedFault], *, names: Sequence[str]
 ) -> tuple[PlannedFault, ...]:
     """Generate partitions around bit flips, to catch repairs that consult too few replicas.
 
     Before the flip, two of the node's four peers are isolated and miss writes. After it, the other
     two are isolated, so repairing from only the reachable peers would lose those writes.
     """
-    made: list[PlannedFault] = []
-    for fault in drawn:
+    faults: list[PlannedFault] = []
+    for fault in planned_faults:
         if fault.kind != "record_flip" or fault.at < BEFORE_FLIP_S or len(names) != 5:
             continue
         if rng.random() < 0.2:
             continue
-        others = [name for name in names if name != fault.targets[0]]
-        rng.shuffle(others)
-        made.append(
-            rounded_fault(fault.at - BEFORE_FLIP_S, "partition", others[:2], BEFORE_FLIP_S - 0.3)
+        peers = [name for name in names if name != fault.targets[0]]
+        rng.shuffle(peers)
+        faults.append(
+            rounded_fault(fault.at - BEFORE_FLIP_S, "partition", peers[:2], BEFORE_FLIP_S - 0.3)
         )
-        made.append(rounded_fault(fault.at - 0.35, "partition", others[2:], AFTER_FLIP_S))
-        made += [attrs.evolve(fault, at=round(fault.at + 0.01 * n, 3)) for n in (1, 2)]
-    return tuple(made)
+        faults.append(rounded_fault(fault.at - 0.35, "partition", peers[2:], AFTER_FLIP_S))
+        faults += [attrs.evolve(fault, at=round(fault.at + 0.01 * n, 3)) for n in (1, 2)]
+    return tuple(faults)
 
 
-def _fault(rng: Random, kind: str, at: float, names: Sequence[str], frail: str) -> PlannedFault:
+def _fault(
+    rng: Random, kind: str, start_s: float, names: Sequence[str], victim: str
+) -> PlannedFault:
     seconds = 0.0 if kind in ONCE else between(rng, SECONDS_MIN, SECONDS_MAX)
     amount = between(rng, *_AMOUNTS[kind]) if kind in _AMOUNTS else rng.random()
     if kind in ("clock_jump", "clock_drift") and rng.random() < 0.5:
         amount = -amount
-    return rounded_fault(at, kind, _targets(rng, kind, names, frail), seconds, amount)
+    return rounded_fault(start_s, kind, _targets(rng, kind, names, victim), seconds, amount)
 
 
-def _targets(rng: Random, kind: str, names: Sequence[str], frail: str) -> tuple[str, ...]:
-    """Choose a fault's target nodes. Destructive disk faults always target `frail`."""
+def _targets(rng: Random, kind: str, names: Sequence[str], victim: str) -> tuple[str, ...]:
+    """Choose a fault's target nodes. Destructive disk faults always target `victim`."""
     if kind in DESTRUCTIVE:
-        return (frail,)
+        return (victim,)
     if kind in PAIRED:
         count = 2
     elif kind in GROUPED:
@@ -218,8 +219,8 @@ def between(rng: Random, low: float, high: float) -> float:
     return float(low * (high / low) ** rng.random())
 
 
-def _is_minority(some: Iterable[str], everybody: Iterable[str]) -> bool:
-    return 2 * len(hosts_of(some)) < len(hosts_of(everybody))
+def _is_minority(group: Iterable[str], all_nodes: Iterable[str]) -> bool:
+    return 2 * len(hosts_of(group)) < len(hosts_of(all_nodes))
 
 
 class Faults:
@@ -252,12 +253,16 @@ class Faults:
 
     def cut_off(self) -> tuple[str, ...]:
         """Return the isolated minority if a partition is the only active fault, otherwise ()."""
-        active = list(self._active.values())
-        if len(active) != 1 or active[0].kind != "partition" or self._processes.rising:
+        active_faults = list(self._active.values())
+        if (
+            len(active_faults) != 1
+            or active_faults[0].kind != "partition"
+            or self._processes.rising
+        ):
             return ()
-        present = self._world.present()
-        away = tuple([name for name in active[0].targets if name in present])
-        return away if _is_minority(away, present) else ()
+        members = self._world.present()
+        isolated_nodes = tuple([name for name in active_faults[0].targets if name in members])
+        return isolated_nodes if _is_minority(isolated_nodes, members) else ()
 
     def heal(self) -> None:
         """End all faults, cancel future ones, and restart all nodes.
@@ -267,16 +272,18 @@ class Faults:
         """
         self._healed = True
         names = self._world.present()
-        cut_off = [f.targets for f in self._active.values() if f.kind == "partition"]
-        few = [
+        partitions = [f.targets for f in self._active.values() if f.kind == "partition"]
+        minorities = [
             targets if _is_minority(targets, names) else sorted(set(names) - set(targets))
-            for targets in ([t for t in cut if t in names] for cut in cut_off)
+            for targets in (
+                [name for name in partition if name in names] for partition in partitions
+            )
         ]
-        for number in list(self._active):
-            self._end(number)
+        for fault_id in list(self._active):
+            self._end(fault_id)
         for name in names:
             self._processes.rise(name)
-        self._back = list(dict.fromkeys(name for some in few for name in some))
+        self._back = list(dict.fromkeys(name for minority in minorities for name in minority))
         self._hold()
         self._update_fault_free_times()
 
@@ -285,10 +292,10 @@ class Faults:
         world = self._world
         self._back = [name for name in self._back if name not in world.absent]
         for name in list(self._back):
-            elsewhere = [h for h in world.hosts.values() if host_of(h.name) != host_of(name)]
-            others = [h.node for h in elsewhere if h.node is not None]
+            other_hosts = [h for h in world.hosts.values() if host_of(h.name) != host_of(name)]
+            peers = [h.node for h in other_hosts if h.node is not None]
             drive = world.hosts[name].drive
-            if drive.is_open and any(node.view.is_healthy(name) for node in others):
+            if drive.is_open and any(node.view.is_healthy(name) for node in peers):
                 self._back.remove(name)
                 self._held.append(drive)
                 drive.stalled = True
@@ -324,31 +331,33 @@ class Faults:
             return self._host_disks
         return self._processes if kind in PROCESS_KINDS else self._disks
 
-    def _begin(self, number: int, fault: PlannedFault) -> None:
+    def _begin(self, fault_id: int, fault: PlannedFault) -> None:
         if self._healed:
             return
         trace = self._world.trace
-        whom = ", ".join(fault.targets)
+        target_list = ", ".join(fault.targets)
         if trace.on:
-            trace.add("fault", f"{fault.kind} {whom} {fault.amount:g} for {fault.seconds:g} s")
-        self._active[number] = fault
+            trace.add(
+                "fault", f"{fault.kind} {target_list} {fault.amount:g} for {fault.seconds:g} s"
+            )
+        self._active[fault_id] = fault
         self._update_fault_free_times()
-        why_not = self._part(fault.kind).begin(number, fault)
-        if why_not:
-            trace.add("fault", f"{fault.kind} {whom} skipped: {why_not}")
-            del self._active[number]
+        skip_reason = self._part(fault.kind).begin(fault_id, fault)
+        if skip_reason:
+            trace.add("fault", f"{fault.kind} {target_list} skipped: {skip_reason}")
+            del self._active[fault_id]
         else:
             self.injected[fault.kind] += 1
-            self._world.schedule.callLater(fault.seconds, self._end, number)
+            self._world.schedule.callLater(fault.seconds, self._end, fault_id)
         self._update_fault_free_times()
 
-    def _end(self, number: int) -> None:
-        fault = self._active.get(number)
+    def _end(self, fault_id: int) -> None:
+        fault = self._active.get(fault_id)
         if fault is None:
             return
         self._world.trace.add("fault", f"{fault.kind} {', '.join(fault.targets)} is over")
-        self._part(fault.kind).end(number)
-        del self._active[number]
+        self._part(fault.kind).end(fault_id)
+        del self._active[fault_id]
         self._update_fault_free_times()
 
     def _update_fault_free_times(self) -> None:

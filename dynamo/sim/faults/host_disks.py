@@ -44,24 +44,26 @@ def draw(rng: Random, plan: Plan, hosts: Sequence[str], *, links: bool) -> Plan:
     sizes: dict[str, tuple[int, ...]] = {}
     for host in hosts:
         if plan.processes[host] > 1 and rng.random() < 0.8:
-            first = rng.choice((0, 0, 0, rng.choice(SIZES)))
-            sizes[host] = (first, *rng.choices(SIZES, k=plan.processes[host] - 1))
+            first_size = rng.choice((0, 0, 0, rng.choice(SIZES)))
+            sizes[host] = (first_size, *rng.choices(SIZES, k=plan.processes[host] - 1))
     plan = attrs.evolve(plan, disks=sizes)
     if not plan.founders:
         return plan
     kinds = ["disk_add", "disk_remove", "disk_replace", *["disk_dies"] * (0 if links else 2)]
     founders = [h for h in hosts[: plan.founders] for _ in range(3 if h in sizes else 1)]
-    made: list[PlannedFault] = []
+    faults: list[PlannedFault] = []
     for _ in range(rng.randint(2, 5)):
-        at = rng.uniform(1.0, plan.seconds * 0.85)
+        start_s = rng.uniform(1.0, plan.seconds * 0.85)
         host = rng.choice(founders)
         kind = rng.choice(kinds if host in sizes else kinds[:1])
-        made.append(rounded_fault(at, kind, [host], rng.uniform(1, 12), rng.random()))
-        if not links and made[-1].kind != "disk_dies" and rng.random() < 0.3:
+        faults.append(rounded_fault(start_s, kind, [host], rng.uniform(1, 12), rng.random()))
+        if not links and faults[-1].kind != "disk_dies" and rng.random() < 0.3:
             # Fail a disk before the ring change has completed.
-            at += rng.uniform(0.3, 3.0)
-            made.append(rounded_fault(at, "disk_dies", [host], rng.uniform(1, 6), rng.random()))
-    return attrs.evolve(plan, faults=(*plan.faults, *made), room=MEMBERS_MAX)
+            start_s += rng.uniform(0.3, 3.0)
+            faults.append(
+                rounded_fault(start_s, "disk_dies", [host], rng.uniform(1, 6), rng.random())
+            )
+    return attrs.evolve(plan, faults=(*plan.faults, *faults), room=MEMBERS_MAX)
 
 
 @attrs.define(eq=False)
@@ -75,90 +77,101 @@ class DiskChanges:
     _dead: dict[int, tuple[PlannedFault, int]] = attrs.field(factory=dict)
     """Active "disk_dies" faults, each with its disk's index."""
 
-    def begin(self, number: int, fault: PlannedFault) -> str:
+    def begin(self, fault_id: int, fault: PlannedFault) -> str:
         """Start a disk change. Return "", or the reason why it was skipped."""
         host = fault.targets[0]
         layout = self.oracle.layout
         if not self.world.changing or not layout.in_ring(host):
             return f"{host} is not in the ring, or the ring is fixed"
-        rng = Random(f"{self.world.seed}:disks:{number}")
+        rng = Random(f"{self.world.seed}:disks:{fault_id}")
         if fault.kind == "disk_add":
             return "" if self._add(host, rng) else f"{host} has no free disk slot"
-        known = [d for d in self._listed(host) if layout.knows(member_name(host, d.index))]
-        working = [disk for disk in known if not disk.fault]
+        ring_disks = [d for d in self._listed(host) if layout.knows(member_name(host, d.index))]
+        working_disks = [disk for disk in ring_disks if not disk.fault]
         if fault.kind == "disk_dies":
-            leaving = [disk for disk in working if disk.state == "leaves"]
-            return self._kill(number, fault, [d for d in leaving or working if d.index], rng)
-        if not (staying := [disk for disk in working if disk.state == "stays"]):
+            leaving_disks = [disk for disk in working_disks if disk.state == "leaves"]
+            return self._kill(
+                fault_id, fault, [d for d in leaving_disks or working_disks if d.index], rng
+            )
+        if not (active_disks := [disk for disk in working_disks if disk.state == "stays"]):
             return f"{host} has no such disk"
-        old = replace(rng.choice(staying), state="leaves")
-        is_done = self._take_out(host, old, rng, is_replaced=fault.kind == "disk_replace")
+        old_disk = replace(rng.choice(active_disks), state="leaves")
+        is_done = self._take_out(host, old_disk, rng, is_replaced=fault.kind == "disk_replace")
         return "" if is_done else f"{host} has no other disk"
 
-    def end(self, number: int) -> None:
+    def end(self, fault_id: int) -> None:
         """End a disk failure: either declare the disk lost, or bring it back."""
-        if number not in self._dead:
+        if fault_id not in self._dead:
             return
-        fault, index = self._dead.pop(number)
+        fault, index = self._dead.pop(fault_id)
         host = fault.targets[0]
-        rng = Random(f"{self.world.seed}:dead disks:{number}")
-        for disk in (each for each in self._listed(host) if each.index == index):
+        rng = Random(f"{self.world.seed}:dead disks:{fault_id}")
+        for disk in (disk for disk in self._listed(host) if disk.index == index):
             is_replaced = fault.amount > 0.6 and disk.state == "stays"
-            is_given_up = fault.amount >= 0.2 and self._take_out(
+            is_declared_lost = fault.amount >= 0.2 and self._take_out(
                 host, replace(disk, state="lost"), rng, is_replaced=is_replaced
             )
-            if is_given_up and rng.random() < 2 / 3:
+            if is_declared_lost and rng.random() < 2 / 3:
                 self.processes.owner[member_name(host, index)] = PERMANENT
             else:
                 self._put(
-                    host, replace(disk, fault="", state="lost" if is_given_up else disk.state)
+                    host, replace(disk, fault="", state="lost" if is_declared_lost else disk.state)
                 )
-        self.processes.restart_nodes_of(number)
+        self.processes.restart_nodes_of(fault_id)
 
-    def _kill(self, number: int, fault: PlannedFault, among: list[HostDisk], rng: Random) -> str:
+    def _kill(
+        self, fault_id: int, fault: PlannedFault, candidates: list[HostDisk], rng: Random
+    ) -> str:
         host = fault.targets[0]
-        if not among:
+        if not candidates:
             return f"{host} has no such disk"
-        disk = rng.choice(among)
+        disk = rng.choice(candidates)
         name = member_name(host, disk.index)
         if not self.processes.free(attrs.evolve(fault, targets=(name,))):
             return f"{name} down"
         if not self.disks.may_damage(name):
             return "another disk has not recovered yet"
-        self.processes.take_down(number, name, "kill")
+        self.processes.take_down(fault_id, name, "kill")
         self._put(host, replace(disk, fault="is gone"))
-        self._dead[number] = fault, disk.index
+        self._dead[fault_id] = fault, disk.index
         return ""
 
-    def _take_out(self, host: str, old: HostDisk, rng: Random, *, is_replaced: bool) -> bool:
+    def _take_out(self, host: str, old_disk: HostDisk, rng: Random, *, is_replaced: bool) -> bool:
         """Mark a disk for removal or replacement. Return False if no other disk can take over."""
-        others = (d for d in self._listed(host) if d.index != old.index and not d.fault)
-        if self._add(host, rng, old) if is_replaced else any(d.state == "stays" for d in others):
-            self._put(host, old)
+        other_disks = (d for d in self._listed(host) if d.index != old_disk.index and not d.fault)
+        if (
+            self._add(host, rng, old_disk)
+            if is_replaced
+            else any(d.state == "stays" for d in other_disks)
+        ):
+            self._put(host, old_disk)
             return True
         return False
 
-    def _add(self, host: str, rng: Random, old: HostDisk | None = None) -> bool:
-        """Add a disk, reusing the slot of the disk `old` if given. Return False if none can be
-        added."""
+    def _add(self, host: str, rng: Random, old_disk: HostDisk | None = None) -> bool:
+        """Add a disk, in the slot of `old_disk` if given. Return False if none can be added."""
         world = self.world
-        listed = self._listed(host) or tuple(HostDisk(i, 2, i) for i in range(world.counts[host]))
-        free = [
+        disks = self._listed(host) or tuple(HostDisk(i, 2, i) for i in range(world.counts[host]))
+        free_indexes = [
             index
             for index, name in enumerate(world.processes_of(host))
-            if index and name in world.absent and all(disk.index != index for disk in listed)
+            if index and name in world.absent and all(disk.index != index for disk in disks)
         ]
-        is_recounted = len(self.oracle.layout.members_of(host)) != len(listed)
-        if not free or (is_recounted and not self._listed(host)):
+        is_recounted = len(self.oracle.layout.members_of(host)) != len(disks)
+        if not free_indexes or (is_recounted and not self._listed(host)):
             return False
-        places = set(range(MEMBERS_MAX)) - {d.place for d in listed if d.state == "stays"}
-        new = HostDisk(free[0], rng.choice(SIZES), min(places) if old is None else old.place)
-        world.disks[host].listed = (*listed, new)
+        free_places = set(range(MEMBERS_MAX)) - {d.place for d in disks if d.state == "stays"}
+        new_disk = HostDisk(
+            free_indexes[0],
+            rng.choice(SIZES),
+            min(free_places) if old_disk is None else old_disk.place,
+        )
+        world.disks[host].listed = (*disks, new_disk)
         return True
 
     def _listed(self, host: str) -> tuple[HostDisk, ...]:
         return self.world.disks[host].listed
 
     def _put(self, host: str, disk: HostDisk) -> None:
-        listed = self._listed(host)
-        self.world.disks[host].listed = tuple(disk if d.index == disk.index else d for d in listed)
+        disks = self._listed(host)
+        self.world.disks[host].listed = tuple(disk if d.index == disk.index else d for d in disks)

@@ -41,12 +41,12 @@ def spread(rng: Random, plan: Plan, hosts: Sequence[str], *, links: bool) -> Pla
     counts = {host: rng.choice(COUNTS) for host in hosts}
     counts[rng.choice(hosts[: plan.founders or None])] = rng.choice((2, 3))
     plan = attrs.evolve(plan, processes=counts, room=max(COUNTS) if plan.founders else 1)
-    drawing = _Drawing(rng, plan, {host: rng.randrange(counts[host]) for host in hosts})
-    faults = [*plan.faults, *(() if links else drawing.more_faults(hosts))]
+    mapper = _Drawing(rng, plan, {host: rng.randrange(counts[host]) for host in hosts})
+    faults = [*plan.faults, *(() if links else mapper.more_faults(hosts))]
     return attrs.evolve(
         plan,
-        faults=tuple(map(drawing.aim, faults)),
-        operations=tuple(map(drawing.send, plan.operations)),
+        faults=tuple(map(mapper.aim, faults)),
+        operations=tuple(map(mapper.send, plan.operations)),
     )
 
 
@@ -60,20 +60,20 @@ class _Drawing:
     def more_faults(self, hosts: Sequence[str]) -> list[PlannedFault]:
         """Generate brief kills and, if the ring may change, changes of the process count."""
         rng = self.rng
-        made = []
+        faults = []
         kinds = ["kill"] * rng.randint(0, 2) + ["recount"] * rng.randint(1, 4)
         for kind in kinds:
-            at = rng.uniform(1.0, self.plan.seconds * 0.9)
+            start_s = rng.uniform(1.0, self.plan.seconds * 0.9)
             host = rng.choice(hosts)
-            lasts = rng.uniform(0.5, 4.0)
+            duration_s = rng.uniform(0.5, 4.0)
             count = rng.randint(1, max(COUNTS))
-            fault = rounded_fault(at, kind, [host], lasts, count)
-            made.append(fault)
+            fault = rounded_fault(start_s, kind, [host], duration_s, count)
+            faults.append(fault)
             if kind == "recount" and rng.random() < 0.4:
                 # Change the count again before the ring change has completed.
-                at = round(fault.at + fault.seconds + rng.uniform(0.3, 3.0), 3)
-                made.append(attrs.evolve(fault, at=at, amount=rng.randint(1, max(COUNTS))))
-        return [fault for fault in made if self.plan.founders or fault.kind != "recount"]
+                start_s = round(fault.at + fault.seconds + rng.uniform(0.3, 3.0), 3)
+                faults.append(attrs.evolve(fault, at=start_s, amount=rng.randint(1, max(COUNTS))))
+        return [fault for fault in faults if self.plan.founders or fault.kind != "recount"]
 
     def aim(self, fault: PlannedFault) -> PlannedFault:
         """Map a fault's target hosts to processes."""
@@ -81,10 +81,10 @@ class _Drawing:
         hosts = fault.targets
         if kind in RING_KINDS:
             return fault
-        is_among = len(hosts) > 1 and kind not in ("reset", "half_open")
+        is_between_hosts = len(hosts) > 1 and kind not in ("reset", "half_open")
         if kind == "bridge":
             targets = (self._one(hosts[0]), *self._all(hosts[1:]))
-        elif kind in WHOLE or is_among or (kind in EITHER and self.rng.random() < 0.5):
+        elif kind in WHOLE or is_between_hosts or (kind in EITHER and self.rng.random() < 0.5):
             targets = self._all(hosts)
         else:
             targets = tuple(map(self._one, hosts))
@@ -92,12 +92,12 @@ class _Drawing:
 
     def send(self, operation: Operation) -> Operation:
         """Map an operation's target hosts to processes."""
-        again = operation.again and self._one(operation.again)
-        return attrs.evolve(operation, entry=self._one(operation.entry), again=again)
+        retry_node = operation.again and self._one(operation.again)
+        return attrs.evolve(operation, entry=self._one(operation.entry), again=retry_node)
 
     def _one(self, host: str) -> str:
-        other = self.rng.randrange(self.plan.processes[host])
-        return member_name(host, self.rng.choice((self.favourites[host], other)))
+        random_index = self.rng.randrange(self.plan.processes[host])
+        return member_name(host, self.rng.choice((self.favourites[host], random_index)))
 
     def _all(self, hosts: Sequence[str]) -> tuple[str, ...]:
         sizes = {host: max(self.plan.processes[host], self.plan.room) for host in hosts}
@@ -117,36 +117,42 @@ class SimulatedSupervisor:
         world = self.world
         world.schedule.callLater(POLL_S, self.look)
         for host in world.counts:
-            first = world.hosts[host]
+            primary = world.hosts[host]
             for name in world.processes_of(host)[1:]:
-                if host in world.absent and first.node is None and world.hosts[name].node:
+                if host in world.absent and primary.node is None and world.hosts[name].node:
                     world.kill(name)
                 if world.hosts[name].node is not None:
                     continue
-                is_wanted = host not in world.absent and name in world.wanted_of(host)
+                is_configured = host not in world.absent and name in world.wanted_of(host)
                 if name not in world.absent:
-                    self._forget_if_out(name, is_wanted)
-                elif is_wanted and first.node and not {host, name} & self.processes.owner.keys():
-                    self._start_empty(name, first.config.node.weight)
+                    self._forget_if_out(name, is_configured)
+                elif (
+                    is_configured
+                    and primary.node
+                    and not {host, name} & self.processes.owner.keys()
+                ):
+                    self._start_empty(name, primary.config.node.weight)
             self._forget_disks(host)
 
     def _forget_disks(self, host: str) -> None:
         """Remove disks that have left the ring from the host's disk list."""
         disks = self.world.disks[host]
         layout = self.oracle.layout
-        sized = {m.name for m in (*layout.members, *layout.second_members) if m.size}
+        sized_members = {m.name for m in (*layout.members, *layout.second_members) if m.size}
         for disk in disks.listed:
             name = member_name(host, disk.index)
-            is_out = name in self.world.absent if disk.index else name not in sized
+            is_out = name in self.world.absent if disk.index else name not in sized_members
             if is_out and disk.state != "stays" and (disk.index or layout.stage == "steady"):
-                disks.listed = tuple(other for other in disks.listed if other is not disk)
+                disks.listed = tuple(
+                    other_disk for other_disk in disks.listed if other_disk is not disk
+                )
                 if self.processes.owner.get(name) == PERMANENT:
                     del self.processes.owner[name]
 
-    def _forget_if_out(self, name: str, is_wanted: bool) -> None:
+    def _forget_if_out(self, name: str, is_configured: bool) -> None:
         """Stop tracking a terminated process that has left the ring and will not reuse its data."""
         is_used_up = self.world.hosts[name].drive.view().get("meta", OUT_ROW) is not None
-        if not self.oracle.layout.knows(name) and (is_used_up or not is_wanted):
+        if not self.oracle.layout.knows(name) and (is_used_up or not is_configured):
             self.oracle.goes(name)
 
     def _start_empty(self, name: str, weight: float) -> None:

@@ -58,54 +58,54 @@ class Links:
         self._own: dict[Link, tuple[float, float, float]] = {}
         """Each link's baseline latency, jitter and bandwidth."""
 
-    def begin(self, number: int, fault: PlannedFault) -> str:
+    def begin(self, fault_id: int, fault: PlannedFault) -> str:
         """Inject a fault. Return "", or the reason why it was skipped."""
         if not any(self._world.hosts[name].node for name in fault.targets):
             return f"{', '.join(fault.targets)} down"
         if fault.kind in ("reset", "half_open"):
             return self._break(fault)
-        paths = self._paths(fault)
-        for path in paths:
-            self._own.setdefault(path, (path.latency, path.jitter, path.bandwidth))
-            self._on.setdefault(path, {})[number] = fault
-            self._follow(path)
+        links = self._paths(fault)
+        for link in links:
+            self._own.setdefault(link, (link.latency, link.jitter, link.bandwidth))
+            self._on.setdefault(link, {})[fault_id] = fault
+            self._follow(link)
         for name in fault.targets if fault.kind == "port_refuses" else ():
             self._reset_accepted(name)
-        return "" if paths else "no such path"
+        return "" if links else "no such path"
 
-    def end(self, number: int) -> None:
-        for path, faults in self._on.items():
-            if faults.pop(number, None) is not None:
-                self._follow(path)
+    def end(self, fault_id: int) -> None:
+        for link, faults in self._on.items():
+            if faults.pop(fault_id, None) is not None:
+                self._follow(link)
 
-    def _follow(self, path: Link) -> None:
+    def _follow(self, link: Link) -> None:
         """Recompute a link's state from its baseline and its active faults."""
-        was_blocked = path.cut or path.stalled or path.firewall
-        path.latency, path.jitter, path.bandwidth = self._own[path]
-        arriving = 1.0
-        path.twice = 0.0
-        for fault in self._on[path].values():
+        was_blocked = link.cut or link.stalled or link.firewall
+        link.latency, link.jitter, link.bandwidth = self._own[link]
+        delivery_rate = 1.0
+        link.twice = 0.0
+        for fault in self._on[link].values():
             if fault.kind == "loss":
-                arriving *= 1.0 - fault.amount
+                delivery_rate *= 1.0 - fault.amount
             elif fault.kind == "doubling":
-                path.twice = max(path.twice, fault.amount)
+                link.twice = max(link.twice, fault.amount)
             elif fault.kind == "latency":
-                path.latency += fault.amount
-                path.jitter += fault.amount
+                link.latency += fault.amount
+                link.jitter += fault.amount
             elif fault.kind == "bandwidth":
-                path.bandwidth = min(path.bandwidth, fault.amount)
-        kinds = {fault.kind for fault in self._on[path].values()}
-        path.firewall = "refuse" if "port_refuses" in kinds else ""
+                link.bandwidth = min(link.bandwidth, fault.amount)
+        kinds = {fault.kind for fault in self._on[link].values()}
+        link.firewall = "refuse" if "port_refuses" in kinds else ""
         if kinds & {"port_closed", "calls_blocked"}:
-            path.firewall = "drop"
-        path.loss = 1.0 if "udp_closed" in kinds else 1.0 - arriving
-        path.cut = bool(kinds & CUTTING)
-        path.holding = "hold" in kinds
-        path.stalled = path.holding or "stream_stall" in kinds
-        if not path.holding and not path.cut:
-            self._world.network.let_go(path)
-        if was_blocked and not path.cut and not path.stalled:
-            self._world.network.open(path)
+            link.firewall = "drop"
+        link.loss = 1.0 if "udp_closed" in kinds else 1.0 - delivery_rate
+        link.cut = bool(kinds & CUTTING)
+        link.holding = "hold" in kinds
+        link.stalled = link.holding or "stream_stall" in kinds
+        if not link.holding and not link.cut:
+            self._world.network.let_go(link)
+        if was_blocked and not link.cut and not link.stalled:
+            self._world.network.open(link)
 
     # Targets.
 
@@ -114,28 +114,28 @@ class Links:
         network = self._world.network
         nodes = self._world.hosts
         ips = [nodes[name].machine.ip for name in fault.targets]
-        rest = [host.machine.ip for name, host in nodes.items() if name not in fault.targets]
+        other_ips = [host.machine.ip for name, host in nodes.items() if name not in fault.targets]
         if fault.kind in ("one_way", "calls_blocked"):
-            return network.paths(ips, rest)
+            return network.paths(ips, other_ips)
         if fault.kind in FIREWALLS:
-            return network.paths(rest, ips)
+            return network.paths(other_ips, ips)
         if fault.kind in ("partition", "bridge"):
-            return network.paths_both_ways(ips[1:] if fault.kind == "bridge" else ips, rest)
+            return network.paths_both_ways(ips[1:] if fault.kind == "bridge" else ips, other_ips)
         if fault.kind == "client_cut":
             return self._to_client(ips[0], fault.amount)
         if len(ips) == 1:
             return network.paths_both_ways(ips, list(network.machines))
         return network.paths(ips, ips)
 
-    def _to_client(self, node: str, amount: float) -> list[Link]:
+    def _to_client(self, node_ip: str, amount: float) -> list[Link]:
         """Return the paths between a node and one client, which `amount` (0 to 1) selects."""
         network = self._world.network
-        nodes = {host.machine.ip for host in self._world.hosts.values()}
-        clients = [ip for ip in network.machines if ip not in nodes]
-        if not clients:
+        node_ips = {host.machine.ip for host in self._world.hosts.values()}
+        client_ips = [ip for ip in network.machines if ip not in node_ips]
+        if not client_ips:
             return []
-        client = clients[min(int(amount * len(clients)), len(clients) - 1)]
-        return [network.path(client, node), network.path(node, client)]
+        client_ip = client_ips[min(int(amount * len(client_ips)), len(client_ips) - 1)]
+        return [network.path(client_ip, node_ip), network.path(node_ip, client_ip)]
 
     # Connections.
 
@@ -143,20 +143,20 @@ class Links:
         """Break the connections between two nodes. A half-open fault notifies only the first
         node."""
         network = self._world.network
-        here, there = (self._world.hosts[name].machine for name in fault.targets)
-        ends = network.between(here, there)
+        first_machine, second_machine = (self._world.hosts[name].machine for name in fault.targets)
+        endpoints = network.between(first_machine, second_machine)
         if fault.kind == "reset":
-            ends += network.between(there, here)
-        for end in ends:
-            end.out.drop()
-            end.lost(ConnectionLost())
-        return "" if ends else "no connections"
+            endpoints += network.between(second_machine, first_machine)
+        for endpoint in endpoints:
+            endpoint.out.drop()
+            endpoint.lost(ConnectionLost())
+        return "" if endpoints else "no connections"
 
     def _reset_accepted(self, name: str) -> None:
         """Reset the connections that other nodes have opened to a node."""
         hosts = self._world.hosts
         network = self._world.network
-        for other in hosts.values():
-            for end in network.between(other.machine, hosts[name].machine):
-                if not end.is_server:
-                    end.lost(ConnectionLost())
+        for peer in hosts.values():
+            for endpoint in network.between(peer.machine, hosts[name].machine):
+                if not endpoint.is_server:
+                    endpoint.lost(ConnectionLost())

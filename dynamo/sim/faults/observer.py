@@ -30,5 +30,5 @@ class Watched(Protocol):
     def goes(self, name: str) -> None:
         """Report that a node is permanently out of the ring."""
 
-    def serves(self, text: str) -> None:
+    def serves(self, message: str) -> None:
         """Report the violation that a removed node is still serving requests."""

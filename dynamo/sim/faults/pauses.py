@@ -56,10 +56,10 @@ REPEATED = ("put", "delete")
 
 def choose_kinds(rng: Random, *, links: bool) -> tuple[str, ...]:
     """Choose pauses, gray failures or neither for a run. If `links`, no disk is filled."""
-    drawn = rng.random()
-    if drawn < SHARE:
+    roll = rng.random()
+    if roll < SHARE:
         return KINDS
-    if drawn < SHARE + GRAY_FAILURE_SHARE:
+    if roll < SHARE + GRAY_FAILURE_SHARE:
         return tuple([kind for kind in GRAY_FAILURES if kind in LINK_KINDS or not links])
     return ()
 
@@ -76,15 +76,15 @@ def draw(
 ) -> Script:
     """Generate pauses of the members `names`, with concurrent client operations."""
     ring = Ring([RingMember(name, ZONE) for name in names], partitions, COPIES)
-    story = _PauseScript(rng, names, clients, first, ring)
-    at = rng.uniform(BEFORE_S, 0.4 * seconds)
-    while at < seconds - LAST_S:
-        lasts = _length(rng)
-        story.sleep(at, lasts, kinds)
-        at += lasts + rng.uniform(10.0, 40.0)
+    script = _PauseScript(rng, names, clients, first, ring)
+    start_s = rng.uniform(BEFORE_S, 0.4 * seconds)
+    while start_s < seconds - LAST_S:
+        duration_s = _length(rng)
+        script.sleep(start_s, duration_s, kinds)
+        start_s += duration_s + rng.uniform(10.0, 40.0)
     # Drop operations that would overlap the final checks.
-    story.operations = [operation for operation in story.operations if operation.at < seconds]
-    return story
+    script.operations = [operation for operation in script.operations if operation.at < seconds]
+    return script
 
 
 def _length(rng: Random) -> float:
@@ -103,77 +103,83 @@ class _PauseScript(Script):
         self._stems = count(1)
         """Counter for unique key and bucket names."""
 
-    def sleep(self, at: float, lasts: float, kinds: Sequence[str]) -> None:
+    def sleep(self, start_s: float, duration_s: float, kinds: Sequence[str]) -> None:
         """Add a pause of a random node, and operations that depend on that node."""
-        sleeper = self.rng.choice(self.names)
+        paused_node = self.rng.choice(self.names)
         kind = self.rng.choice(kinds)
-        self.faults.append(rounded_fault(at, kind, [sleeper], lasts))
+        self.faults.append(rounded_fault(start_s, kind, [paused_node], duration_s))
         for _ in range(KEYS):
-            self._write_key(at, lasts, sleeper)
-        self._change_bucket(at, lasts, sleeper)
+            self._write_key(start_s, duration_s, paused_node)
+        self._change_bucket(start_s, duration_s, paused_node)
 
-    def _write_key(self, at: float, lasts: float, sleeper: str) -> None:
+    def _write_key(self, start_s: float, duration_s: float, paused_node: str) -> None:
         """Add a write whose primary owner is paused, followed by overwrites through other nodes."""
         rng = self.rng
         bucket = self.rng.choice(KEY_BUCKETS)
-        blind = bucket == "latest" or rng.random() < 0.6
-        key, others = self._key(bucket, "f/" if blind else KNOWN, sleeper)
-        what = {"client": self.any_client(), "bucket": bucket, "key": key}
-        kinds = ("put", "put", "create", "delete", "erase") if blind else ("update", "delete")
+        is_blind = bucket == "latest" or rng.random() < 0.6
+        key, other_nodes = self._key(bucket, "f/" if is_blind else KNOWN, paused_node)
+        fields = {"client": self.any_client(), "bucket": bucket, "key": key}
+        kinds = ("put", "put", "create", "delete", "erase") if is_blind else ("update", "delete")
 
-        def write(when: float, kind: str, entry: str, **more: Any) -> int:
-            may_see = kind in ("delete", "erase", "put") and rng.random() < 0.3
-            seen = kind != "create" and (not blind or may_see)
-            return self._add(at=when, kind=kind, entry=entry, seen=seen, **what, **more)
+        def add_write(due_s: float, kind: str, coordinator: str, **extra_fields: Any) -> int:
+            may_have_context = kind in ("delete", "erase", "put") and rng.random() < 0.3
+            has_context = kind != "create" and (not is_blind or may_have_context)
+            return self._add(
+                at=due_s, kind=kind, entry=coordinator, seen=has_context, **fields, **extra_fields
+            )
 
-        if not blind or rng.random() < 0.7:
-            write(at - rng.uniform(0.5, BEFORE_S), "create", rng.choice(self.names))
-            self._add(at=at - 0.3, kind="get", entry=rng.choice(others), **what)
+        if not is_blind or rng.random() < 0.7:
+            add_write(start_s - rng.uniform(0.5, BEFORE_S), "create", rng.choice(self.names))
+            self._add(at=start_s - 0.3, kind="get", entry=rng.choice(other_nodes), **fields)
         kind = rng.choice(kinds)
-        (entry, timeout_s) = self._asked(others, sleeper, 0.4)
-        again = rng.choice(others) if timeout_s and rng.random() < 0.5 else ""
-        again = again if kind in REPEATED else ""
-        begun = at + rng.uniform(0.0, min(lasts, 1.0))
-        last = write(begun, kind, entry, patience=timeout_s, again=again)
+        (coordinator, timeout_s) = self._asked(other_nodes, paused_node, 0.4)
+        retry_node = rng.choice(other_nodes) if timeout_s and rng.random() < 0.5 else ""
+        retry_node = retry_node if kind in REPEATED else ""
+        sent_s = start_s + rng.uniform(0.0, min(duration_s, 1.0))
+        last_number = add_write(sent_s, kind, coordinator, patience=timeout_s, again=retry_node)
         for _ in range(rng.choice((1, 1, 2))):
             kind = kind if rng.random() < 0.3 else rng.choice(kinds)
-            last = write(begun, kind, rng.choice(others), after=last)
-        woken = at + lasts + rng.uniform(0.5, 3.0)
-        self._add(at=woken, kind="get", entry=rng.choice(self.names), **what)
+            last_number = add_write(sent_s, kind, rng.choice(other_nodes), after=last_number)
+        read_s = start_s + duration_s + rng.uniform(0.5, 3.0)
+        self._add(at=read_s, kind="get", entry=rng.choice(self.names), **fields)
 
-    def _change_bucket(self, at: float, lasts: float, sleeper: str) -> None:
+    def _change_bucket(self, start_s: float, duration_s: float, paused_node: str) -> None:
         """Delete, recreate and write to a bucket whose coordinator is paused."""
         rng = self.rng
-        name = self._bucket(sleeper)
-        what = {"client": self.any_client(), "bucket": name}
-        others = [node for node in self.names if node != sleeper]
+        name = self._bucket(paused_node)
+        fields = {"client": self.any_client(), "bucket": name}
+        other_nodes = [node for node in self.names if node != paused_node]
 
-        def do(when: float, kind: str, entry: str, **more: Any) -> int:
+        def add_request(due_s: float, kind: str, coordinator: str, **extra_fields: Any) -> int:
             key = "" if kind.startswith("bucket_") else f"f/{rng.randrange(2)}"
-            return self._add(at=when, kind=kind, entry=entry, key=key, **what, **more)
+            return self._add(
+                at=due_s, kind=kind, entry=coordinator, key=key, **fields, **extra_fields
+            )
 
         if rng.random() < 0.8:
-            last = do(at - BEFORE_S, "bucket_put", rng.choice(self.names))
-            do(at - BEFORE_S, "put", rng.choice(self.names), after=last)
-        entry, timeout_s = self._asked(others, sleeper, 0.3)
-        begun = at + rng.uniform(0.0, min(lasts, 1.0))
-        last = do(begun, "bucket_delete", entry, patience=timeout_s)
-        repeated = ("bucket_delete",) if rng.random() < 0.3 else ()
-        for kind in (*repeated, "bucket_put", "put", "put"):
-            last = do(begun, kind, rng.choice(others), after=last)
-        do(at + lasts + rng.uniform(0.5, 3.0), "get", rng.choice(self.names))
+            last_number = add_request(start_s - BEFORE_S, "bucket_put", rng.choice(self.names))
+            add_request(start_s - BEFORE_S, "put", rng.choice(self.names), after=last_number)
+        coordinator, timeout_s = self._asked(other_nodes, paused_node, 0.3)
+        sent_s = start_s + rng.uniform(0.0, min(duration_s, 1.0))
+        last_number = add_request(sent_s, "bucket_delete", coordinator, patience=timeout_s)
+        repeated_kinds = ("bucket_delete",) if rng.random() < 0.3 else ()
+        for kind in (*repeated_kinds, "bucket_put", "put", "put"):
+            last_number = add_request(sent_s, kind, rng.choice(other_nodes), after=last_number)
+        add_request(start_s + duration_s + rng.uniform(0.5, 3.0), "get", rng.choice(self.names))
 
-    def _asked(self, others: Sequence[str], sleeper: str, share: float) -> tuple[str, float]:
+    def _asked(
+        self, other_nodes: Sequence[str], paused_node: str, share: float
+    ) -> tuple[str, float]:
         """Choose a request's coordinator and client timeout (0 for the default).
 
         With probability `share`, choose the paused node, with a short timeout.
         """
         if self.rng.random() < share:
-            return sleeper, self.rng.choice(PATIENCE_S)
-        return self.rng.choice(others), self.rng.choice((0.0, *PATIENCE_S))
+            return paused_node, self.rng.choice(PATIENCE_S)
+        return self.rng.choice(other_nodes), self.rng.choice((0.0, *PATIENCE_S))
 
-    def _key(self, bucket: str, prefix: str, first: str) -> tuple[str, list[str]]:
-        """Return a new key whose primary owner is the node `first`, and candidate coordinators.
+    def _key(self, bucket: str, prefix: str, primary: str) -> tuple[str, list[str]]:
+        """Return a new key whose primary owner is `primary`, and candidate coordinators.
 
         The candidates are the key's non-owners, or its other owners if every node is an owner.
         """
@@ -181,20 +187,20 @@ class _PauseScript(Script):
         while True:
             key = f"{prefix}nap{next(self._stems)}"
             ranking = self._ranking(bucket_id, key)
-            if ranking[0] == first:
-                strangers = list(ranking[BUCKETS[bucket].n or COPIES :])
-                return key, strangers or list(ranking[1:])
+            if ranking[0] == primary:
+                non_owners = list(ranking[BUCKETS[bucket].n or COPIES :])
+                return key, non_owners or list(ranking[1:])
 
-    def _bucket(self, first: str) -> str:
-        """Return a new bucket name whose changes are coordinated by the node `first`."""
+    def _bucket(self, coordinator: str) -> str:
+        """Return a new bucket name whose changes are coordinated by `coordinator`."""
         while True:
             name = f"{NAPPING}{next(self._stems)}"
-            if self._ranking(NAMESPACE, name)[0] == first:
+            if self._ranking(NAMESPACE, name)[0] == coordinator:
                 return name
 
     def _ranking(self, bucket_id: bytes, key: str) -> tuple[str, ...]:
         return self._ring.ranking(self._ring.partition(bucket_id, key.encode()))
 
-    def _add(self, *, at: float, kind: str, **what: Any) -> int:
+    def _add(self, *, at: float, kind: str, **fields: Any) -> int:
         size = self.rng.randint(*SMALL) if kind in ("create", "put", "update") else 0
-        return self.add(at, kind, size=size, **what)
+        return self.add(at, kind, size=size, **fields)

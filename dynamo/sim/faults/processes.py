@@ -32,11 +32,11 @@ RESTART_S = 1.0
 
 
 class Processes:
-    """Injects process and clock faults. Calls `changed` after starting a node."""
+    """Injects process and clock faults. Calls `on_change` after starting a node."""
 
-    def __init__(self, world: World, changed: Callable[[], None]) -> None:
+    def __init__(self, world: World, on_change: Callable[[], None]) -> None:
         self._world = world
-        self._changed = changed
+        self._changed = on_change
         self.owner: dict[str, int] = {}
         """Maps each node that a fault holds down to the id of that fault."""
         self.rising: dict[str, None] = {}
@@ -56,20 +56,20 @@ class Processes:
             if host.node is not None and host.node.running and host.name not in self.owner
         ]
 
-    def begin(self, number: int, fault: PlannedFault) -> str:
+    def begin(self, fault_id: int, fault: PlannedFault) -> str:
         """Inject a fault. Return "", or the reason why it was skipped."""
         hosts = self.free(fault)
         if not hosts or (len(hosts) < 2 and fault.kind == "crash_many"):
             return f"{', '.join(fault.targets)} down"
-        self._on[number] = fault
+        self._on[fault_id] = fault
         if fault.kind.startswith("clock"):  # The processes of a host have one clock.
             hosts = [self._world.hosts[name] for name in fault.targets]
         for host in hosts:
-            self._starts[number, host.name] = host.starts
-            self._begin(number, fault, host)
+            self._starts[fault_id, host.name] = host.starts
+            self._begin(fault_id, fault, host)
         return ""
 
-    def _begin(self, number: int, fault: PlannedFault, host: Host) -> None:
+    def _begin(self, fault_id: int, fault: PlannedFault, host: Host) -> None:
         kind = fault.kind
         if kind in ("pause", "slow"):
             self._follow(host)
@@ -78,37 +78,39 @@ class Processes:
         elif kind == "clock_drift":
             host.wall.drift(fault.amount)
         else:
-            self.take_down(number, host.name, kind, fault.amount)
+            self.take_down(fault_id, host.name, kind, fault.amount)
             if kind == "relapse":
                 schedule = self._world.schedule
-                again = min(RESTART_S, fault.seconds / 2)
-                schedule.callLater(again, self._come_back, number, host.name, fault.amount)
+                restart_delay_s = min(RESTART_S, fault.seconds / 2)
+                schedule.callLater(
+                    restart_delay_s, self._come_back, fault_id, host.name, fault.amount
+                )
 
-    def take_down(self, number: int, name: str, how: str, amount: float = 1.0) -> None:
-        """Terminate a node and hold it down until the fault ends. `how` is the fault type."""
-        self.owner[name] = number
-        if how == "stop":
+    def take_down(self, fault_id: int, name: str, fault_kind: str, amount: float = 1.0) -> None:
+        """Terminate a node and hold it down until the fault ends."""
+        self.owner[name] = fault_id
+        if fault_kind == "stop":
             self._asked[name] = self._world.hosts[name].starts
             self._world.stop(name)
-        elif how == "kill" or (how == "crash_many" and amount < 0.5):
+        elif fault_kind == "kill" or (fault_kind == "crash_many" and amount < 0.5):
             self._world.kill(name)
         else:
             self._world.cut_power(name)
 
-    def _come_back(self, number: int, name: str, seconds: float) -> None:
+    def _come_back(self, fault_id: int, name: str, uptime_s: float) -> None:
         """Restart a node during a repeated power failure, and cut its power again after
-        `seconds`."""
-        if self.owner.get(name) == number and self._world.start(name):
+        `uptime_s`."""
+        if self.owner.get(name) == fault_id and self._world.start(name):
             starts = self._world.hosts[name].starts
-            self._world.schedule.callLater(seconds, self._go_again, number, name, starts)
+            self._world.schedule.callLater(uptime_s, self._go_again, fault_id, name, starts)
 
-    def _go_again(self, number: int, name: str, starts: int) -> None:
+    def _go_again(self, fault_id: int, name: str, starts: int) -> None:
         host = self._world.hosts[name]
-        if self.owner.get(name) == number and host.node is not None and host.starts == starts:
+        if self.owner.get(name) == fault_id and host.node is not None and host.starts == starts:
             self._world.cut_power(name)
 
-    def end(self, number: int) -> None:
-        fault = self._on.pop(number, None)
+    def end(self, fault_id: int) -> None:
+        fault = self._on.pop(fault_id, None)
         if fault is not None:
             for name in fault.targets:
                 host = self._world.hosts[name]
@@ -116,11 +118,11 @@ class Processes:
                     self._follow(host)
                 elif fault.kind.startswith("clock"):
                     self._set_clock(host)
-        self.restart_nodes_of(number)
+        self.restart_nodes_of(fault_id)
 
-    def restart_nodes_of(self, number: int) -> None:
-        """Restart the nodes that fault `number` holds down."""
-        for name in [name for name, owner in self.owner.items() if owner == number]:
+    def restart_nodes_of(self, fault_id: int) -> None:
+        """Restart the nodes that fault `fault_id` holds down."""
+        for name in [name for name, holder_id in self.owner.items() if holder_id == fault_id]:
             del self.owner[name]
             host = self._world.hosts[name]
             if host.node is not None and self._asked.get(name) == host.starts:
@@ -148,24 +150,24 @@ class Processes:
         """
         faults = [
             fault
-            for number, fault in self._on.items()
-            if self._starts.get((number, host.name)) == host.starts
+            for fault_id, fault in self._on.items()
+            if self._starts.get((fault_id, host.name)) == host.starts
         ]
         machine = host.machine
         machine.burden = max((f.amount for f in faults if f.kind == "slow"), default=0.0)
-        paused = any(f.kind == "pause" for f in faults)
-        if paused:
+        is_paused = any(f.kind == "pause" for f in faults)
+        if is_paused:
             machine.pause()
         elif machine.paused:
             machine.resume()
 
     def _set_clock(self, host: Host) -> None:
         """Reset a wall clock, then reapply the skew and drift of its active faults."""
-        drifts = jump = 0.0
+        drift = jump_s = 0.0
         for fault in self._on.values():
             if host.name in fault.targets:
-                drifts += fault.amount if fault.kind == "clock_drift" else 0.0
-                jump += fault.amount if fault.kind == "clock_jump" else 0.0
+                drift += fault.amount if fault.kind == "clock_drift" else 0.0
+                jump_s += fault.amount if fault.kind == "clock_jump" else 0.0
         host.wall.set_right()
-        host.wall.jump(jump)
-        host.wall.drift(drifts)
+        host.wall.jump(jump_s)
+        host.wall.drift(drift)

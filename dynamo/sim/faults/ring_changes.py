@@ -95,21 +95,21 @@ class Rings:
         self._on: dict[int, _Change] = {}
         self._caller: HttpClient | None = None
 
-    def begin(self, number: int, fault: PlannedFault) -> str:
+    def begin(self, fault_id: int, fault: PlannedFault) -> str:
         """Start a ring change. Return "", or the reason why it was skipped."""
         if not self._world.changing:
             return "the ring does not change in this run"
         change = _Change(fault, self._oracle.layout.version)
         begin = self._come if fault.kind in COMING else self._take
-        why_not = begin(number, change)
-        if not why_not:
-            self._on[number] = change
-            self._world.schedule.callLater(POLL_S, self._poll, number)
-        return why_not
+        skip_reason = begin(fault_id, change)
+        if not skip_reason:
+            self._on[fault_id] = change
+            self._world.schedule.callLater(POLL_S, self._poll, fault_id)
+        return skip_reason
 
-    def end(self, number: int) -> None:
+    def end(self, fault_id: int) -> None:
         """Stop sending requests for a ring change whose planned duration has expired."""
-        change = self._on.get(number)
+        change = self._on.get(fault_id)
         if change is None or change.over:
             return
         change.over = True
@@ -120,24 +120,24 @@ class Rings:
         self._check_no_handoff(change, host)
         if change.back_since is not None and host.node is not None:
             self._world.kill(name)
-        if kind == "replace" and self._processes.owner.get(name) == number and host.node is None:
+        if kind == "replace" and self._processes.owner.get(name) == fault_id and host.node is None:
             self._empty(name)
-        self._processes.restart_nodes_of(number)
+        self._processes.restart_nodes_of(fault_id)
 
     # Nodes that join.
 
-    def _come(self, number: int, change: _Change) -> str:
+    def _come(self, fault_id: int, change: _Change) -> str:
         world = self._world
         fault = change.fault
-        found = [name for name in fault.targets if self._is_spare(name)]
-        if not found:
+        spare_hosts = [name for name in fault.targets if self._is_spare(name)]
+        if not spare_hosts:
             return f"{', '.join(fault.targets)} are in the cluster already"
-        for name in found:
+        for name in spare_hosts:
             world.admit(name)
             self._oracle.joins(name)
             self._processes.rise(name)
         if fault.kind == "rejoin":
-            world.schedule.callLater(fault.amount, self._crash, number, found[0])
+            world.schedule.callLater(fault.amount, self._crash, fault_id, spare_hosts[0])
         return ""
 
     def _is_spare(self, name: str) -> bool:
@@ -148,31 +148,35 @@ class Rings:
             for host in map(world.hosts.__getitem__, world.processes_of(name))
         )
 
-    def _crash(self, number: int, name: str) -> None:
-        change = self._on.get(number)
+    def _crash(self, fault_id: int, name: str) -> None:
+        change = self._on.get(fault_id)
         host = self._world.hosts[name]
         if change is None or change.over or host.node is None or name in self._processes.owner:
             return
-        self._processes.take_down(number, name, "power_cut")
-        self._world.schedule.callLater(RESTART_S, self._processes.restart_nodes_of, number)
+        self._processes.take_down(fault_id, name, "power_cut")
+        self._world.schedule.callLater(RESTART_S, self._processes.restart_nodes_of, fault_id)
 
     # Nodes that leave, are removed or replaced, or change weight.
 
-    def _take(self, number: int, change: _Change) -> str:
+    def _take(self, fault_id: int, change: _Change) -> str:
         fault = change.fault
         name = fault.targets[0]
         world = self._world
         layout = self._oracle.layout
         members = world.present_of(name)
-        free = self._processes.free(attrs.evolve(fault, targets=tuple(members)))
-        staying = [
+        available_targets = self._processes.free(attrs.evolve(fault, targets=tuple(members)))
+        remaining_hosts = [
             h for h in hosts_of(m.name for m in layout.next_members) if not self._is_leaving(h)
         ]
-        if len(free) < len(members) or name not in staying or not layout.in_ring(name):
+        if (
+            len(available_targets) < len(members)
+            or name not in remaining_hosts
+            or not layout.in_ring(name)
+        ):
             return f"{name} down or not in the ring"
         if fault.kind == "recount" and world.disks[name].listed:
             return f"{name} has a process for each disk"
-        if fault.kind in GOING and len(staying) <= STAYING_MIN:
+        if fault.kind in GOING and len(remaining_hosts) <= STAYING_MIN:
             return "too few members would stay"
         if fault.kind == "remove" and not self._is_majority_up(layout, name):
             return "too few members are up"
@@ -180,7 +184,7 @@ class Rings:
             return "another disk has not recovered yet"
         if fault.kind in ("remove", "replace"):
             for member in members:
-                self._processes.take_down(number, member, "kill")
+                self._processes.take_down(fault_id, member, "kill")
         elif fault.kind in ("reweigh", "recount"):
             weight = world.hosts[name].config.node.weight
             if fault.kind == "recount":
@@ -188,7 +192,7 @@ class Rings:
             else:
                 weight = round(fault.amount, 1)
             for member in members:
-                self._processes.take_down(number, member, "stop")
+                self._processes.take_down(fault_id, member, "stop")
                 world.reweigh(member, weight)
         return ""
 
@@ -204,66 +208,71 @@ class Rings:
         )
 
     def _is_majority_up(self, layout: Layout, name: str) -> bool:
-        there = [host for host in layout.hosts if self._world.hosts[host].node is not None]
-        return 2 * len([n for n in there if n != name]) > len(layout.hosts)
+        running_hosts = [host for host in layout.hosts if self._world.hosts[host].node is not None]
+        return 2 * len([n for n in running_hosts if n != name]) > len(layout.hosts)
 
     # Driving a change in progress.
 
-    def _poll(self, number: int) -> None:
-        change = self._on[number]
+    def _poll(self, fault_id: int) -> None:
+        change = self._on[fault_id]
         if change.over:
             return
-        self._world.schedule.callLater(POLL_S, self._poll, number)
+        self._world.schedule.callLater(POLL_S, self._poll, fault_id)
         kind = change.fault.kind
         name = change.fault.targets[0]
         if kind == "leave":
             self._have_leave(change, name)
         elif kind == "remove":
-            self._have_removed(number, change, name)
+            self._have_removed(fault_id, change, name)
         elif kind == "replace":
-            self._have_replaced(number, name)
+            self._have_replaced(fault_id, name)
 
-    def _have_replaced(self, number: int, name: str) -> None:
-        if self._processes.owner.get(name) == number and self._is_held_dead(name):
+    def _have_replaced(self, fault_id: int, name: str) -> None:
+        if self._processes.owner.get(name) == fault_id and self._is_held_dead(name):
             self._empty(name)
-            self._processes.restart_nodes_of(number)
+            self._processes.restart_nodes_of(fault_id)
 
     def _have_leave(self, change: _Change, name: str) -> None:
-        def answered(answer: Response) -> None:
+        def on_response(response: Response) -> None:
             change.asking = False
-            if answer.status in ACCEPTED and not change.accepted:
+            if response.status in ACCEPTED and not change.accepted:
                 change.accepted = True
                 if change.fault.amount < 0.3:
-                    after = change.fault.amount * 10.0
-                    self._world.schedule.callLater(after, self._cancel, change, name)
+                    delay_s = change.fault.amount * 10.0
+                    self._world.schedule.callLater(delay_s, self._cancel, change, name)
 
         if not change.accepted and not change.asking and name not in self._world.absent:
             change.asking = True
             members = self._world.present_of(name)
-            asked = members[change.layout % len(members)]
-            self._ask(asked, b"/v1/cluster/leave", {"force": True}, answered)
+            coordinator = members[change.layout % len(members)]
+            self._ask(coordinator, b"/v1/cluster/leave", {"force": True}, on_response)
 
     def _cancel(self, change: _Change, name: str) -> None:
-        def answered(answer: Response) -> None:
-            if answer.status in ACCEPTED:
+        def on_response(response: Response) -> None:
+            if response.status in ACCEPTED:
                 change.cancelled = True
 
-        self._ask(name, b"/v1/cluster/leave", {"cancel": True}, answered)
+        self._ask(name, b"/v1/cluster/leave", {"cancel": True}, on_response)
 
-    def _have_removed(self, number: int, change: _Change, name: str) -> None:
-        def answered(answer: Response) -> None:
+    def _have_removed(self, fault_id: int, change: _Change, name: str) -> None:
+        def on_response(response: Response) -> None:
             change.asking = False
-            change.accepted = change.accepted or answer.status in ACCEPTED
+            change.accepted = change.accepted or response.status in ACCEPTED
 
         if name in self._world.absent:
-            self._bring_back(number, change, name)
+            self._bring_back(fault_id, change, name)
         elif not change.accepted and not change.asking and self._is_held_dead(name):
-            others = [n for n in self._world.running() if host_of(n) != name]
-            there = [n for n in others if n in self._world.members]
-            if there:
+            peers = [n for n in self._world.running() if host_of(n) != name]
+            coordinators = [n for n in peers if n in self._world.members]
+            if coordinators:
                 change.asking = True
-                told = {"name": name, "force": True, "accept_loss": True}
-                self._ask(there[number % len(there)], b"/v1/cluster/remove", told, answered)
+                body = {"name": name, "force": True, "accept_loss": True}
+                self._ask(
+                    coordinators[fault_id % len(coordinators)],
+                    b"/v1/cluster/remove",
+                    body,
+                    on_response,
+                )
 
     def _is_held_dead(self, name: str) -> bool:
         """Return True if every other running node counts all processes of a host as dead."""
@@ -280,7 +289,7 @@ class Rings:
 
     # Checks of a removed node that comes back with its old disk.
 
-    def _bring_back(self, number: int, change: _Change, name: str) -> None:
+    def _bring_back(self, fault_id: int, change: _Change, name: str) -> None:
         """Start a removed node with its old disk, and check that it does not serve."""
         if change.fault.amount >= 0.6:
             return
@@ -289,7 +298,7 @@ class Rings:
         now = world.schedule.now
         self._check_no_handoff(change, host)
         if change.back_since is None:
-            if self._processes.owner.get(name) == number and host.node is None:
+            if self._processes.owner.get(name) == fault_id and host.node is None:
                 change.back_since = now
                 change.hints = _hints(host)
                 world.start(name)
@@ -310,50 +319,51 @@ class Rings:
 
     def _must_not_serve(self, change: _Change, host: Host) -> None:
         starts = host.starts
-        well = self._links_healthy()
+        were_links_healthy = self._links_healthy()
 
-        def answered(answer: Response) -> None:
+        def on_response(response: Response) -> None:
             change.asking = False
-            well_still = well and self._links_healthy() and host.starts == starts
-            if well_still and answer.status and answer.status < 500:
+            is_undisturbed = were_links_healthy and self._links_healthy() and host.starts == starts
+            if is_undisturbed and response.status and response.status < 500:
                 self._oracle.serves(
                     f"{host.name} was removed, came back with its old disk, and answers "
-                    f"{answer.status} to a listing"
+                    f"{response.status} to a listing"
                 )
 
         change.asking = True
-        page = requests.get_page("fast", {"limit": "1", "r": "1"})
-        self._send(host.name, page, answered)
+        request = requests.get_page("fast", {"limit": "1", "r": "1"})
+        self._send(host.name, request, on_response)
 
     def _check_no_handoff(self, change: _Change, host: Host) -> None:
         """Report a removed node that delivers its old hints, which could resurrect deleted
         files."""
-        told = set(change.hints) - set(_hints(host))
-        if told and change.back_since is not None and host.name in self._world.absent:
+        delivered_hints = set(change.hints) - set(_hints(host))
+        if delivered_hints and change.back_since is not None and host.name in self._world.absent:
             change.hints = ()
             self._oracle.serves(
                 f"{host.name} was removed, came back with its old disk, and handed over "
-                f"{len(told)} of its hints"
+                f"{len(delivered_hints)} of its hints"
             )
 
     # Operator requests.
 
     def _ask(
-        self, name: str, path: bytes, told: dict[str, Any], then: Callable[[Response], None]
+        self, name: str, path: bytes, body: dict[str, Any], callback: Callable[[Response], None]
     ) -> None:
-        def answered(answer: Response) -> None:
-            why = b"" if answer.status in ACCEPTED else answer.body
-            summary = f"{answer.failed or answer.status} {why.decode('utf-8', 'replace')[:200]}"
-            self._world.trace.add("operator", f"{path.decode()} {told} at {name}: {summary}")
-            then(answer)
+        def on_response(response: Response) -> None:
+            error_body = b"" if response.status in ACCEPTED else response.body
+            detail = error_body.decode("utf-8", "replace")[:200]
+            summary = f"{response.failed or response.status} {detail}"
+            self._world.trace.add("operator", f"{path.decode()} {body} at {name}: {summary}")
+            callback(response)
 
-        self._send(name, request_bytes(b"POST", path, [], msgspec.json.encode(told)), answered)
+        self._send(name, request_bytes(b"POST", path, [], msgspec.json.encode(body)), on_response)
 
-    def _send(self, name: str, request: bytes, then: Callable[[Response], None]) -> None:
+    def _send(self, name: str, request: bytes, callback: Callable[[Response], None]) -> None:
         if self._caller is None:
             self._caller = HttpClient(Reactor(self._world.client_machine("operator", 200)))
-        asked = self._caller.ask(self._world.address(name), request, seconds=ASK_S)
-        self._world.schedule.spawn(asked.addCallback(then))
+        deferred = self._caller.ask(self._world.address(name), request, seconds=ASK_S)
+        self._world.schedule.spawn(deferred.addCallback(callback))
 
 
 def _hints(host: Host) -> tuple[bytes, ...]:

@@ -39,44 +39,44 @@ class AvailabilityChecks:
             starts = world.hosts[name].starts
             if node.view.second_ring is not None:
                 self._ring_changed_at = world.schedule.now
-            is_known = name in self._ready and self._ready[name][0] == starts
-            if not is_known and not why_not_ready(node.view, node.defaults):
+            is_tracked = name in self._ready and self._ready[name][0] == starts
+            if not is_tracked and not why_not_ready(node.view, node.defaults):
                 self._ready[name] = (starts, world.schedule.now)
 
     def ended(self, outcome: Outcomes) -> None:
         if not (_needs_two_replicas(outcome) and self._had_only_crashes(outcome.begun - CALM_S)):
             return
-        present = self.world.present()
-        down = {host_of(name) for name in present if not self._was_ready(name, outcome.begun)}
-        up = set(map(host_of, present)) - down
+        members = self.world.present()
+        down_hosts = {host_of(name) for name in members if not self._was_ready(name, outcome.begun)}
+        up_hosts = set(map(host_of, members)) - down_hosts
         if (
-            len(down) != 1
-            or len(up) < 2
-            or outcome.entry not in present
-            or host_of(outcome.entry) in down
+            len(down_hosts) != 1
+            or len(up_hosts) < 2
+            or outcome.entry not in members
+            or host_of(outcome.entry) in down_hosts
         ):
             return
-        took_s = outcome.ended - outcome.begun
+        elapsed_s = outcome.ended - outcome.begun
         if outcome.word != "timeout" and outcome.status not in (500, 503):
             self.live.held("I15")
-        elif not self._timed_out_early(outcome.entry, took_s):
+        elif not self._timed_out_early(outcome.entry, elapsed_s):
             self.live.broken(
                 "I15",
                 f"{outcome.kind} of {outcome.target[:60]} through {outcome.entry}, begun at "
                 f"{outcome.begun:.3f}, ended with {outcome.word or outcome.status} after "
-                f"{took_s:.3f} s, although only {min(down)} was down: {outcome.told}",
+                f"{elapsed_s:.3f} s, although only {min(down_hosts)} was down: {outcome.told}",
             )
 
-    def _timed_out_early(self, entry: str, took_s: float) -> bool:
-        timeout = self.world.hosts[entry].config.limits.request_timeout
-        return timeout < DETECTION_S and took_s > 0.9 * timeout
+    def _timed_out_early(self, coordinator: str, elapsed_s: float) -> bool:
+        timeout_s = self.world.hosts[coordinator].config.limits.request_timeout
+        return timeout_s < DETECTION_S and elapsed_s > 0.9 * timeout_s
 
     def _had_only_crashes(self, since: float) -> bool:
         """Return True if crashes were the only faults after `since`, and no disk has lost data."""
-        began = self.world.only_crashes_since
-        if began is None or self.live.spoiled:
+        crashes_since = self.world.only_crashes_since
+        if crashes_since is None or self.live.spoiled:
             return False
-        return max(began, self._ring_changed_at) <= since
+        return max(crashes_since, self._ring_changed_at) <= since
 
     def _was_ready(self, name: str, since: float) -> bool:
         host = self.world.hosts[name]

@@ -17,59 +17,63 @@ class BucketChecks(FinalChecks):
         A created bucket must exist, with all files stored since. A deleted bucket must be absent,
         unless clients have since stored files in it through partitioned nodes.
         """
-        known: dict[str, BucketChange] = {}
+        last_changes: dict[str, BucketChange] = {}
         for bucket, changes in sorted(self.history.changes.items()):
-            last = max(changes, key=lambda change: change.begun)
-            others = [change for change in changes if change is not last]
-            if last.outcome != "acked" or any(other.over > last.begun for other in others):
+            last_change = max(changes, key=lambda change: change.begun)
+            other_changes = [change for change in changes if change is not last_change]
+            if last_change.outcome != "acked" or any(
+                other_change.over > last_change.begun for other_change in other_changes
+            ):
                 continue  # The order of the changes is ambiguous.
-            if self._holds(last) and bucket not in BUCKETS:
-                known[bucket] = last
-        self._read_files(known)
+            if self._holds(last_change) and bucket not in BUCKETS:
+                last_changes[bucket] = last_change
+        self._read_files(last_changes)
 
-    def _holds(self, last: BucketChange) -> bool:
+    def _holds(self, last_change: BucketChange) -> bool:
         """Return True if every node has stored the bucket's last creation or deletion."""
-        there = {
-            host: last.bucket in mirror.buckets and mirror.buckets[last.bucket].exists
+        exists_on = {
+            host: last_change.bucket in mirror.buckets and mirror.buckets[last_change.bucket].exists
             for host, mirror in self.registry.mirrors.items()
         }
-        must_be = not last.deletes or (any(there.values()) and self._is_used(last))
-        for host, is_there in there.items():
-            if is_there != must_be:
-                change = "deleted" if last.deletes else "made"
-                now = "there" if is_there else "gone"
+        must_exist = not last_change.deletes or (
+            any(exists_on.values()) and self._is_used(last_change)
+        )
+        for host, exists in exists_on.items():
+            if exists != must_exist:
+                action = "deleted" if last_change.deletes else "made"
+                state = "there" if exists else "gone"
                 self.broken(
                     "I4",
-                    f"bucket {last.bucket} was {change} by its last change, acknowledged at "
-                    f"{last.ended:.3f}, but on {host} it is {now}",
+                    f"bucket {last_change.bucket} was {action} by its last change, acknowledged at "
+                    f"{last_change.ended:.3f}, but on {host} it is {state}",
                 )
                 return False
         self.held("I4")
         return True
 
-    def _is_used(self, last: BucketChange) -> bool:
+    def _is_used(self, last_change: BucketChange) -> bool:
         """Return True if a client may have stored a file in the bucket since this change."""
         return any(
-            write.possible and not write.deletes and write.end_or_never() > last.begun
+            write.possible and not write.deletes and write.end_or_never() > last_change.begun
             for file, writes in self.history.at.items()
-            if file[0] == last.bucket
+            if file[0] == last_change.bucket
             for write in writes
         )
 
-    def _read_files(self, known: dict[str, BucketChange]) -> None:
+    def _read_files(self, last_changes: dict[str, BucketChange]) -> None:
         """Read every file that was stored in these buckets after their last change."""
         nodes = self.world.running()
         files = [
             file
             for file, writes in sorted(self.history.at.items())
-            if file[0] in known
-            and any(write.begun >= known[file[0]].ended for write in causality.owed(writes))
+            if file[0] in last_changes
+            and any(write.begun >= last_changes[file[0]].ended for write in causality.owed(writes))
         ]
-        work = [(nodes[n % len(nodes)], file, 1) for n, file in enumerate(files)]
-        for read in self.rest.reads(work):
-            since = known[read.bucket].ended
+        jobs = [(nodes[index % len(nodes)], file, 1) for index, file in enumerate(files)]
+        for read in self.rest.reads(jobs):
+            changed_at = last_changes[read.bucket].ended
             for write in causality.owed(self.history.at[read.file]):
-                if write.begun < since or write.id in self.registry.losses.lost_writes:
+                if write.begun < changed_at or write.id in self.registry.losses.lost_writes:
                     continue
                 if write.id in read.shown:
                     self.held("I4")

@@ -16,39 +16,41 @@ from math import inf
 from dynamo.sim.world.history import Write
 
 Uncovered = Callable[[Write, Write], bool]
-"""Given writes `u` and `v`, returns True if `v` may legally reappear after `u` superseded it."""
+"""Given (newer, older), returns True if the older write may legally reappear."""
 
 
-def may_replace(u: Write, v: Write) -> bool:
-    """Return True if `u` may have replaced `v`."""
-    if u is v or not u.possible:
+def may_replace(newer: Write, older: Write) -> bool:
+    """Return True if `newer` may have replaced `older`."""
+    if newer is older or not newer.possible:
         return False
-    if u.seen is not None:
-        return v.id in u.seen
-    return v.begun < u.end_or_never()
+    if newer.seen is not None:
+        return older.id in newer.seen
+    return older.begun < newer.end_or_never()
 
 
 def owed(writes: Sequence[Write]) -> list[Write]:
     """Return the acknowledged writes that nothing can have superseded, which reads must return."""
     return [
-        v
-        for v in writes
-        if v.outcome == "acked" and not v.deletes and not any(may_replace(u, v) for u in writes)
+        write
+        for write in writes
+        if write.outcome == "acked"
+        and not write.deletes
+        and not any(may_replace(rival, write) for rival in writes)
     ]
 
 
-def gone(writes: Sequence[Write], uncovered: Uncovered) -> dict[str, Write]:
+def gone(writes: Sequence[Write], may_reappear: Uncovered) -> dict[str, Write]:
     """Map the id of each definitely superseded write to the write that superseded it."""
     by_id = {write.id: write for write in writes}
-    found: dict[str, Write] = {}
-    for u in writes:
-        if u.outcome != "acked" or not u.seen:
+    superseded_by: dict[str, Write] = {}
+    for newer in writes:
+        if newer.outcome != "acked" or not newer.seen:
             continue
-        for name in sorted(u.seen):
-            v = by_id.get(name)
-            if v is not None and not uncovered(u, v):
-                found[name] = u
-    return found
+        for write_id in sorted(newer.seen):
+            older = by_id.get(write_id)
+            if older is not None and not may_reappear(newer, older):
+                superseded_by[write_id] = newer
+    return superseded_by
 
 
 def deleted(writes: Sequence[Write]) -> dict[str, Write]:
@@ -56,84 +58,89 @@ def deleted(writes: Sequence[Write]) -> dict[str, Write]:
 
     `writes` must have used strict quorums, so that a delete covers all earlier acknowledged writes.
     """
-    done = [write for write in writes if write.outcome == "acked"]
+    acked_writes = [write for write in writes if write.outcome == "acked"]
     return {
-        v.id: u
-        for u in done
-        if u.deletes and u.seen is None
-        for v in done
-        if not v.deletes and v.ended < u.begun
+        write.id: delete
+        for delete in acked_writes
+        if delete.deletes and delete.seen is None
+        for write in acked_writes
+        if not write.deletes and write.ended < delete.begun
     }
 
 
 def together(
-    shown: Iterable[str], writes: Sequence[Write], uncovered: Uncovered
+    visible_ids: Iterable[str], writes: Sequence[Write], may_reappear: Uncovered
 ) -> tuple[Write, Write] | None:
     """Return (newer, older) if a read returned a write together with one it superseded, or None."""
-    ids = frozenset(shown)
+    ids = frozenset(visible_ids)
     by_id = {write.id: write for write in writes}
-    for name in sorted(ids):
-        u = by_id.get(name)
-        for older in sorted(ids & u.seen) if u is not None and u.seen else ():
-            if older in by_id and u is not None and not uncovered(u, by_id[older]):
-                return u, by_id[older]
+    for newer_id in sorted(ids):
+        newer = by_id.get(newer_id)
+        for older_id in sorted(ids & newer.seen) if newer is not None and newer.seen else ():
+            if older_id in by_id and newer is not None and not may_reappear(newer, by_id[older_id]):
+                return newer, by_id[older_id]
     return None
 
 
 def missing(
-    shown: frozenset[str], writes: Sequence[Write], begun: float, ended: float
+    visible_ids: frozenset[str], writes: Sequence[Write], started_at: float, ended_at: float
 ) -> list[Write]:
     """Return the current, previously acknowledged writes that a read failed to return."""
-    before = [u for u in writes if u.begun < ended]
+    prior_writes = [write for write in writes if write.begun < ended_at]
     return [
-        v
-        for v in before
-        if v.outcome == "acked"
-        and not v.deletes
-        and v.ended < begun
-        and not v.replaced
-        and v.id not in shown
-        and not any(may_replace(u, v) for u in before)
+        write
+        for write in prior_writes
+        if write.outcome == "acked"
+        and not write.deletes
+        and write.ended < started_at
+        and not write.replaced
+        and write.id not in visible_ids
+        and not any(may_replace(rival, write) for rival in prior_writes)
     ]
 
 
 def stale(
-    shown: Iterable[str], writes: Sequence[Write], begun: float, uncovered: Uncovered
+    visible_ids: Iterable[str], writes: Sequence[Write], started_at: float, may_reappear: Uncovered
 ) -> tuple[Write, Write] | None:
     """Return (newer, older) if a read returned a version superseded before it began, or None.
 
     Only acknowledged writes count as superseding.
     """
-    ids = frozenset(shown)
+    ids = frozenset(visible_ids)
     by_id = {write.id: write for write in writes}
-    for u in writes:
-        if u.outcome != "acked" or u.ended >= begun or not u.seen:
+    for newer in writes:
+        if newer.outcome != "acked" or newer.ended >= started_at or not newer.seen:
             continue
-        for name in sorted(u.seen & ids):
-            v = by_id.get(name)
-            if v is not None and v.ended <= u.begun and not uncovered(u, v):
-                return u, v
+        for write_id in sorted(newer.seen & ids):
+            older = by_id.get(write_id)
+            if older is not None and older.ended <= newer.begun and not may_reappear(newer, older):
+                return newer, older
     return None
 
 
-def find_undeleted_write(writes: Sequence[Write], begun: float, ended: float) -> Write | None:
+def find_undeleted_write(
+    writes: Sequence[Write], started_at: float, ended_at: float
+) -> Write | None:
     """Return the latest write that proves that the key existed throughout a read, or None.
 
     The write was acknowledged before the read began, and cannot have been deleted before it ended.
     """
-    for v in reversed(writes):
-        if v.outcome != "acked" or v.deletes or v.ended >= begun:
+    for write in reversed(writes):
+        if write.outcome != "acked" or write.deletes or write.ended >= started_at:
             continue
         if not any(
-            u.deletes and u.possible and u.begun < ended and u.end_or_never() > v.begun
-            for u in writes
+            rival.deletes
+            and rival.possible
+            and rival.begun < ended_at
+            and rival.end_or_never() > write.begun
+            for rival in writes
         ):
-            return v
+            return write
     return None
 
 
-def may_be_last(writes: Sequence[Write], apart: float) -> list[Write]:
-    """Return the writes that may have the highest timestamp, given `apart` seconds of clock
+def may_be_last(writes: Sequence[Write], skew_s: float) -> list[Write]:
+    """Return the writes that may have the highest timestamp, given `skew_s` seconds of clock
     skew."""
-    last = max((w.begun for w in writes if w.outcome == "acked"), default=-inf)
-    return [w for w in writes if w.possible and w.end_or_never() + apart >= last]
+    last_started_at = max((w.begun for w in writes if w.outcome == "acked"), default=-inf)
+    return [w for w in writes if w.possible and w.end_or_never() + skew_s >= last_started_at]

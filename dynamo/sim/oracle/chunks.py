@@ -16,12 +16,16 @@ def chunks_at_risk(drive: SimulatedDrive, digests: Set[bytes]) -> str:
 
     Corrupt chunks are ignored: a read may delete one while its record is being committed.
     """
-    lacking = sorted(
+    unsafe_chunks = sorted(
         digest
         for digest in digests
         if digest not in drive.chunks_flipped
         and (drive.placed(digest) is None or digest not in drive.chunks_durable)
     )
-    how = "lacks" if all(drive.placed(digest) is None for digest in lacking) else "has not synced"
-    names = ", ".join(digest.hex()[:12] for digest in lacking)
-    return names and f"{how} its new chunks {names}"
+    problem = (
+        "lacks"
+        if all(drive.placed(digest) is None for digest in unsafe_chunks)
+        else "has not synced"
+    )
+    digest_list = ", ".join(digest.hex()[:12] for digest in unsafe_chunks)
+    return digest_list and f"{problem} its new chunks {digest_list}"

@@ -36,10 +36,10 @@ class LinearizabilityChecks(FinalChecks):
     def check_idempotency(self) -> None:
         """Check that a resent write does not undo a later one (I24)."""
         nodes = self.world.running()
-        first = LAST_WRITES - 3
-        for number, kind in enumerate(("put", "put", "repeat"), first):
+        first_number = LAST_WRITES - 3
+        for number, kind in enumerate(("put", "put", "repeat"), first_number):
             node = nodes[number % len(nodes)]
-            self.clients.complete(number, kind, node, ("strict", "f/repeated"), of=first)
+            self.clients.complete(number, kind, node, ("strict", "f/repeated"), of=first_number)
 
     def _write_last(self, number: int, node: str, file: FileId) -> None:
         """Check that a file still accepts a conditional write (I15).
@@ -49,25 +49,29 @@ class LinearizabilityChecks(FinalChecks):
         reads = self.history.reads.get(file)
         kind = "replace_if" if reads and reads[-1].shown else "create_if"
         self.clients.complete(number, kind, node, file)
-        last = self.history.at[file][-1]
-        if last.outcome != "acked" and not last.is_denied:
+        final_write = self.history.at[file][-1]
+        if final_write.outcome != "acked" and not final_write.is_denied:
             description = (
-                f"{node} answered {last.status} to a conditional write of {path(file)} at rest"
+                f"{node} answered {final_write.status} to a conditional write of {path(file)} "
+                "at rest"
             )
             self.broken("I15", description)
 
     def _find_order(self, file: FileId) -> None:
         calls = list(calls_of(self.history, file))
-        found = find_contradiction(calls)
-        if found is None:
+        contradiction = find_contradiction(calls)
+        if contradiction is None:
             self.held("I19", len(calls))
             return
-        call = found.call
+        call = contradiction.call
+        verdict = (
+            "no order explains" if contradiction.is_proven else "the search found no order for"
+        )
         self.broken(
             "I19",
-            f"{'no order explains' if found.is_proven else 'the search found no order for'} the "
-            f"answers about {path(file)}. The longest leaves {found.state or 'no file'}, and ends "
-            f"before {call.name}, from {call.begun:.3f} to {call.ended:.3f}",
+            f"{verdict} the answers about {path(file)}. The longest leaves "
+            f"{contradiction.state or 'no file'}, and ends before {call.name}, from "
+            f"{call.begun:.3f} to {call.ended:.3f}",
         )
 
     def _count_versions(self, write: Write) -> None:
@@ -84,13 +88,13 @@ class LinearizabilityChecks(FinalChecks):
 def calls_of(history: History, file: FileId) -> Iterator[ClientCall]:
     """Convert a file's history to input for the linearizability checker."""
     for read in history.reads.get(file, ()):
-        shown = min(read.shown, default=ABSENT)
-        description = f"a read of {shown or 'no file'} through {read.entry}"
-        yield ClientCall(description, read.begun, read.ended, shown)
+        visible_id = min(read.shown, default=ABSENT)
+        description = f"a read of {visible_id or 'no file'} through {read.entry}"
+        yield ClientCall(description, read.begun, read.ended, visible_id)
     for write in history.at.get(file, ()):
         description = f"{write.id} with the answer {write.status}"
-        leaves = ABSENT if write.deletes else write.id
-        call = ClientCall(description, write.begun, write.ended, write.needs, leaves)
+        new_state = ABSENT if write.deletes else write.id
+        call = ClientCall(description, write.begun, write.ended, write.needs, new_state)
         if write.needs is None and write.possible:  # Each unconditional attempt may take effect.
             yield from [attrs.evolve(call, answer="unknown")] * (write.tries - 1)
         if write.outcome == "acked":

@@ -43,17 +43,14 @@ class Mirror:
 
     def named(self) -> set[bytes]:
         """Return the digests of all chunks referenced by records and fragments."""
-        parts = [fragment.as_record() for fragment in self.fragments.values()]
-        kept = (*self.records.values(), *self.held.values(), *parts)
-        return {digest for record in kept for digest in record.chunk_digests()}
+        fragment_records = [fragment.as_record() for fragment in self.fragments.values()]
+        records = (*self.records.values(), *self.held.values(), *fragment_records)
+        return {digest for record in records for digest in record.chunk_digests()}
 
-    def track_hint(self, row: bytes, there: bool, away: bool) -> None:
-        """Record that a commit wrote a hint, or removed it if `there` is False.
-
-        `away` is True if the node believes that the hint's target is down.
-        """
-        if there:
-            self.hints[row] = away or self.hints.get(row, False)
+    def track_hint(self, row: bytes, exists: bool, is_target_down: bool) -> None:
+        """Record that a commit wrote a hint, or removed it if `exists` is False."""
+        if exists:
+            self.hints[row] = is_target_down or self.hints.get(row, False)
         else:
             self.hints.pop(row, None)
 
@@ -63,19 +60,19 @@ class Mirror:
 
     def holds(self, row: bytes, actor: str, counter: int) -> bool:
         """Return True if the drive's causal context covers a version, even a superseded one."""
-        kept = (self.records.get(row), self.held.get(row))
-        return any(knows(record, actor, counter) for record in kept)
+        records = (self.records.get(row), self.held.get(row))
+        return any(knows(record, actor, counter) for record in records)
 
     def known(self, row: bytes) -> Record:
         """Return the merge of the owned and the fallback record.
 
         Use only the resulting context: the merge ignores the bucket's conflict resolution mode.
         """
-        owned = self.records.get(row)
-        held = self.held.get(row)
-        if owned is None:
-            return held or EMPTY
-        return owned if held is None else owned.merge(held)
+        owned_record = self.records.get(row)
+        fallback_record = self.held.get(row)
+        if owned_record is None:
+            return fallback_record or EMPTY
+        return owned_record if fallback_record is None else owned_record.merge(fallback_record)
 
 
 @attrs.frozen
@@ -86,9 +83,9 @@ class Located:
     bucket: Bucket
 
 
-def covers(context: Context, other: Context) -> bool:
-    """Return True if the vector clock `context` dominates or equals `other`."""
-    return all(counter <= context.get(actor, 0) for actor, counter in other.items())
+def covers(context: Context, other_context: Context) -> bool:
+    """Return True if the vector clock `context` dominates or equals `other_context`."""
+    return all(counter <= context.get(actor, 0) for actor, counter in other_context.items())
 
 
 def describe(record: Record) -> str:

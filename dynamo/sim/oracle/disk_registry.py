@@ -73,11 +73,11 @@ class DiskRegistry:
         self.coded = FragmentChecks(self)
         self.owners: Callable[[bytes], tuple[str, ...]] = lambda row: ()
         """Returns the owners of a row."""
-        self.adopted: Callable[[str, Layout], None] = lambda name, layout: None
+        self.adopted: Callable[[str, Layout], None] = lambda node, layout: None
         """Called with a node and the layout that its drive has adopted."""
-        self.cleared: Callable[[str, bytes, Record], bool] = lambda name, row, old: False
+        self.cleared: Callable[[str, bytes, Record], bool] = lambda node, row, record: False
         """Returns True if a node may drop a record because other nodes own it."""
-        self.away: Callable[[str, str], bool] = lambda name, other: False
+        self.away: Callable[[str, str], bool] = lambda node, peer: False
         """Returns True if the first node believes that the second one is down."""
         self._hidden: set[Dot] = set()
         """Dots that appeared in a context without ever being stored as a version."""
@@ -89,11 +89,11 @@ class DiskRegistry:
         self._damaged: set[bytes] = set()
         """Rows that were corrupt on any drive at any time."""
 
-    def watch(self, name: str) -> Callable[[Changes], None]:
+    def watch(self, node: str) -> Callable[[Changes], None]:
         """Start tracking a node's drive, and return its commit callback."""
-        mirror = self.mirrors[name] = Mirror()
-        self._targets[hints.target_id(name)] = name
-        return partial(self.committed, name, mirror)
+        mirror = self.mirrors[node] = Mirror()
+        self._targets[hints.target_id(node)] = node
+        return partial(self.committed, node, mirror)
 
     # Lookups.
 
@@ -101,65 +101,78 @@ class DiskRegistry:
         """Return the rows of a key, one for each generation of its bucket, oldest first."""
         key = file[1].encode()
         generations = sorted(self.buckets.get(file[0], {}).items())
-        return [(b, row_keys.row(b.bucket_id, key)) for _, b in generations]
+        return [(bucket, row_keys.row(bucket.bucket_id, key)) for _, bucket in generations]
 
     def locate(self, row: bytes) -> Located | None:
         """Return the key and bucket of a row, or None if no client wrote the key."""
-        found = self._located.get(row)
-        if found is None:
+        location = self._located.get(row)
+        if location is None:
             for file in self._history.at:
-                for bucket, theirs in self.rows(file):
-                    self._located[theirs] = Located(file, bucket)
-                    if row.startswith(theirs + b"\0"):  # The row is an object version of this file.
+                for bucket, file_row in self.rows(file):
+                    self._located[file_row] = Located(file, bucket)
+                    if row.startswith(
+                        file_row + b"\0"
+                    ):  # The row is an object version of this file.
                         self._located[row] = Located((file[0], _key_of(row, bucket)), bucket)
-            found = self._located.get(row)
-        return found
+            location = self._located.get(row)
+        return location
 
     def is_latest(self, row: bytes) -> bool:
         """Return True if the row's bucket uses last-write-wins."""
-        found = self.locate(row)
-        return found is not None and found.bucket.properties.conflicts == "latest"
+        location = self.locate(row)
+        return location is not None and location.bucket.properties.conflicts == "latest"
 
     def is_gone(self, row: bytes) -> bool:
         """Return True if the row is unknown, or any drive has recorded its bucket's deletion."""
-        found = self.locate(row)
-        if found is None:
+        location = self.locate(row)
+        if location is None:
             return True
-        states = self.buckets[found.file[0]]
-        return states[found.bucket.generation].deleted or max(states) > found.bucket.generation
+        generations = self.buckets[location.file[0]]
+        return (
+            generations[location.bucket.generation].deleted
+            or max(generations) > location.bucket.generation
+        )
 
     def was_damaged(self, file: FileId) -> bool:
         """Return True if a drive has had a corrupt record of a file, or of one of its versions."""
-        starts = tuple([row + b"\0" for _, row in self.rows(file)])
-        return any((row + b"\0").startswith(starts) for row in self._damaged)
+        prefixes = tuple([row + b"\0" for _, row in self.rows(file)])
+        return any((row + b"\0").startswith(prefixes) for row in self._damaged)
 
     def without_purged(self, row: bytes, record: Record) -> Record:
         """Return a record without the tombstones and context entries that were purged anywhere."""
-        purged = self._purged.get(row, {})
+        purged_context = self._purged.get(row, {})
         versions = tuple(
-            [v for v in record.versions if not v.deleted or v.counter > purged.get(v.actor, 0)]
+            [
+                v
+                for v in record.versions
+                if not v.deleted or v.counter > purged_context.get(v.actor, 0)
+            ]
         )
-        needed = {version.actor for version in versions}
-        context = {a: n for a, n in record.context.items() if a in needed or n > purged.get(a, 0)}
+        needed_actors = {version.actor for version in versions}
+        context = {
+            actor: counter
+            for actor, counter in record.context.items()
+            if actor in needed_actors or counter > purged_context.get(actor, 0)
+        }
         return Record(context, versions, record.replaced)
 
     def holders(self, dot: Dot) -> list[str]:
         """Return the nodes whose stored causal context covers a dot."""
-        return [name for name, mirror in self.mirrors.items() if mirror.holds(*dot)]
+        return [node for node, mirror in self.mirrors.items() if mirror.holds(*dot)]
 
     def covering(self, row: bytes, context: Context) -> list[str]:
         """Return the nodes that have stored a delete with this context, or a later write."""
         return [
-            name
-            for name, mirror in self.mirrors.items()
-            if covers((known := mirror.known(row)).context, context)
-            and not any(v.counter <= context.get(v.actor, 0) for v in known.versions)
+            node
+            for node, mirror in self.mirrors.items()
+            if covers((record := mirror.known(row)).context, context)
+            and not any(v.counter <= context.get(v.actor, 0) for v in record.versions)
         ]
 
     def hinted(self, row: bytes, target: str) -> list[str]:
         """Return the nodes that keep a hint of the key for `target`."""
         hint = self._hint(row, target)
-        return [name for name, mirror in self.mirrors.items() if hint in mirror.hints]
+        return [node for node, mirror in self.mirrors.items() if hint in mirror.hints]
 
     def missed(self, dot: Dot, target: str) -> bool:
         """Return True if a hint covering the dot was stored while `target` was down.
@@ -174,9 +187,9 @@ class DiskRegistry:
         )
 
     def _hint(self, row: bytes, target: str) -> bytes:
-        found = self.locate(row)
-        assert found is not None
-        return hints.hint_row(target, found.bucket.bucket_id, found.file[1].encode())
+        location = self.locate(row)
+        assert location is not None
+        return hints.hint_row(target, location.bucket.bucket_id, location.file[1].encode())
 
     def target(self, hint: bytes) -> str:
         """Return the node that a hint is for, or "" if its drive was never watched."""
@@ -184,51 +197,51 @@ class DiskRegistry:
 
     # Commits.
 
-    def committed(self, name: str, mirror: Mirror, changes: Changes) -> None:
+    def committed(self, node: str, mirror: Mirror, changes: Changes) -> None:
         """Apply a commit to the node's shadow copy, and check it."""
-        if self.mirrors.get(name) is not mirror:
+        if self.mirrors.get(node) is not mirror:
             return  # The node has left the ring, and is no longer tracked.
-        data = changes.get("meta", {}).get(LAYOUT_ROW, (None, None))[1]
-        if data is not None:
-            self.adopted(name, _layout(data))
-            if self.mirrors.get(name) is not mirror:
+        layout_data = changes.get("meta", {}).get(LAYOUT_ROW, (None, None))[1]
+        if layout_data is not None:
+            self.adopted(node, _layout(layout_data))
+            if self.mirrors.get(node) is not mirror:
                 return
         if standing := changes.get("meta", {}).get(STANDING_ROW, (None, None))[1]:
             self._track_standing(mirror, standing)
-        for row, (_, new) in changes.get("buckets", {}).items():
-            self._bucket(mirror, row, new)
-        for row, (_, new) in changes.get("hints", {}).items():
-            mirror.track_hint(row, new is not None, self.away(name, self.target(row)))
-        for table, kept in (("records", mirror.records), ("held", mirror.held)):
-            for row, (_, new) in changes.get(table, {}).items():
-                if new == b"":
+        for row, (_, new_data) in changes.get("buckets", {}).items():
+            self._bucket(mirror, row, new_data)
+        for row, (_, new_data) in changes.get("hints", {}).items():
+            mirror.track_hint(row, new_data is not None, self.away(node, self.target(row)))
+        for table, records in (("records", mirror.records), ("held", mirror.held)):
+            for row, (_, new_data) in changes.get(table, {}).items():
+                if new_data == b"":
                     continue  # Marker rows only help to list long keys.
                 self.dirty[row] = self.touched[row] = None
-                old = kept.get(row, EMPTY)
+                old_record = records.get(row, EMPTY)
                 # `QuiescentChecks` ignores chunks that the new record still references.
-                for digest in sorted(old.chunk_digests()):
+                for digest in sorted(old_record.chunk_digests()):
                     mirror.unnamed[digest] = self.now()
-                if new is None:
-                    kept.pop(row, None)
-                    if kept is mirror.records:
+                if new_data is None:
+                    records.pop(row, None)
+                    if records is mirror.records:
                         mirror.rotten.pop(row, None)
-                    self._check_deletion(name, table, row, old, changes)
+                    self._check_deletion(node, table, row, old_record, changes)
                     continue
-                found = record_rows.decode(table, row, new)
-                if not found.is_corrupt and kept is mirror.records:
+                decoded_row = record_rows.decode(table, row, new_data)
+                if not decoded_row.is_corrupt and records is mirror.records:
                     mirror.rotten.pop(row, None)
-                record = kept[row] = found.record
-                self._register(name, row, old, record, table == "records")
-                self._has_chunks(name, table, row, old, record)
-                self._check_local_write_wins(name, row, old, record)
-                if not found.is_corrupt or covers(record.context, old.context):
-                    self._check_history(name, table, row, old, record)
+                record = records[row] = decoded_row.record
+                self._register(node, row, old_record, record, table == "records")
+                self._has_chunks(node, table, row, old_record, record)
+                self._check_local_write_wins(node, row, old_record, record)
+                if not decoded_row.is_corrupt or covers(record.context, old_record.context):
+                    self._check_history(node, table, row, old_record, record)
                 else:
                     # The row was corrupt, and now contains only the versions merged into it
                     # afterwards.
-                    self.losses.record_loss(row, old, record)
-        self.noted.committed(name, changes)
-        self.coded.committed(name, mirror, changes)
+                    self.losses.record_loss(row, old_record, record)
+        self.noted.committed(node, changes)
+        self.coded.committed(node, mirror, changes)
 
     def _track_standing(self, mirror: Mirror, data: bytes) -> None:
         was_outdated = mirror.is_outdated
@@ -240,57 +253,67 @@ class DiskRegistry:
     def _bucket(self, mirror: Mirror, row: bytes, data: bytes | None) -> None:
         if data is None:
             return
-        name = row.decode()
-        state = mirror.buckets[name] = STATE.decode(row, data)
-        known = self.buckets.setdefault(name, {})
-        before = known.get(state.generation)
-        known[state.generation] = state if before is None else before.merge(state)
+        bucket_name = row.decode()
+        state = mirror.buckets[bucket_name] = STATE.decode(row, data)
+        generations = self.buckets.setdefault(bucket_name, {})
+        previous_state = generations.get(state.generation)
+        generations[state.generation] = (
+            state if previous_state is None else previous_state.merge(state)
+        )
         self.coded.note_bucket(state)
         self._located.clear()  # The keys of a new generation have other rows.
 
-    def _register(self, name: str, row: bytes, old: Record, new: Record, own: bool) -> None:
+    def _register(
+        self, node: str, row: bytes, old_record: Record, new_record: Record, is_owner: bool
+    ) -> None:
         """Check the dots of the versions that are new in a row (I5, I11)."""
-        had = {(v.actor, v.counter) for v in old.versions}
-        for version in new.versions:
-            if (version.actor, version.counter) in had:
+        old_dots = {(v.actor, v.counter) for v in old_record.versions}
+        for version in new_record.versions:
+            if (version.actor, version.counter) in old_dots:
                 continue
             dot = (row, version.actor, version.counter)
-            if own:
-                self.arrivals.note(dot, name, self.now() + START_S)
-            known = self.versions.get(dot)
+            if is_owner:
+                self.arrivals.note(dot, node, self.now() + START_S)
+            known_version = self.versions.get(dot)
             write = self._history.by_etag.get(version.etag)
-            if known and write and write.id in self.losses.put_back and not version.deleted:
-                self.broken("I3", f"{name} stored {write.id} of {self.told(row)} after its purge")
-            if known is None:
+            if known_version and write and write.id in self.losses.put_back and not version.deleted:
+                self.broken("I3", f"{node} stored {write.id} of {self.told(row)} after its purge")
+            if known_version is None:
                 self.versions[dot] = version.strip()
                 # A delete by version id carries the deleted version's ETag.
                 if write is not None and not version.deleted:
                     dots = self.dots.setdefault(write.id, set())
                     dots.add(dot)
                     # A recreated bucket may hold another copy, in a different row.
-                    here = sorted(f"{a}.{c}" for at, a, c in dots if at == row)
-                    if len(here) > write.tries:
+                    row_dots = sorted(
+                        f"{actor}.{counter}" for dot_row, actor, counter in dots if dot_row == row
+                    )
+                    if len(row_dots) > write.tries:
                         message = f"{write.id} of {self.told(row)} has several dots per attempt"
-                        broken = "I24" if write.is_recalled else "I11"
-                        self.broken(broken, f"{message}: {', '.join(here)}")
-            elif _identity(known) != _identity(version):
+                        invariant = "I24" if write.is_recalled else "I11"
+                        self.broken(invariant, f"{message}: {', '.join(row_dots)}")
+            elif _identity(known_version) != _identity(version):
                 self.broken(
                     "I5",
                     f"the dot {version.id} of {self.told(row)} identifies two writes: "
-                    f"{self.write_of(known)}, and on {name} {self.write_of(version)}",
+                    f"{self.write_of(known_version)}, and on {node} {self.write_of(version)}",
                 )
                 continue
             self.held("I5")
 
-    def _has_chunks(self, name: str, table: str, row: bytes, old: Record, new: Record) -> None:
-        named = new.chunk_digests() - old.chunk_digests()
-        if named and (risk := chunks_at_risk(self.drives[name], named)):
-            message = f"{name} stored a record of {self.told(row)} in table {table}"
+    def _has_chunks(
+        self, node: str, table: str, row: bytes, old_record: Record, new_record: Record
+    ) -> None:
+        new_chunks = new_record.chunk_digests() - old_record.chunk_digests()
+        if new_chunks and (risk := chunks_at_risk(self.drives[node], new_chunks)):
+            message = f"{node} stored a record of {self.told(row)} in table {table}"
             self.broken("I6", f"{message}, but {risk}")
-        elif named:
+        elif new_chunks:
             self.held("I6")
 
-    def _check_local_write_wins(self, name: str, row: bytes, old: Record, new: Record) -> None:
+    def _check_local_write_wins(
+        self, node: str, row: bytes, old_record: Record, new_record: Record
+    ) -> None:
         """In last-write-wins buckets, check that a local write beats the stored version (I1).
 
         A commit that adds a local dot but no new version has lost that write. Versions from other
@@ -298,168 +321,187 @@ class DiskRegistry:
         """
         if not self.is_latest(row):
             return
-        own = [a for a in new.context if a.split("~")[0] == name and a.count("~") < RESERVED]
-        dots = [(row, a, n) for a in own if (n := new.context[a]) > old.context.get(a, 0)]
-        hidden = [d for d in dots if d not in self.versions and d not in self._hidden]
-        is_same = Record({}, new.versions).has_same_versions(Record({}, old.versions))
-        if hidden and old.versions and is_same:
+        local_actors = [
+            actor
+            for actor in new_record.context
+            if actor.split("~")[0] == node and actor.count("~") < RESERVED
+        ]
+        dots = [
+            (row, actor, counter)
+            for actor in local_actors
+            if (counter := new_record.context[actor]) > old_record.context.get(actor, 0)
+        ]
+        hidden_dots = [dot for dot in dots if dot not in self.versions and dot not in self._hidden]
+        is_same = Record({}, new_record.versions).has_same_versions(Record({}, old_record.versions))
+        if hidden_dots and old_record.versions and is_same:
             self.broken(
                 "I1",
-                f"a write of {self.told(row)} lost to an older version that {name} held: "
-                f"{describe(old)} became {describe(new)}",
+                f"a write of {self.told(row)} lost to an older version that {node} held: "
+                f"{describe(old_record)} became {describe(new_record)}",
             )
-        self._hidden.update(hidden)
+        self._hidden.update(hidden_dots)
 
-    def _check_history(self, name: str, table: str, row: bytes, old: Record, new: Record) -> None:
+    def _check_history(
+        self, node: str, table: str, row: bytes, old_record: Record, new_record: Record
+    ) -> None:
         """Check that an updated record retains the old record's causal history (I7)."""
-        if not old.context:
+        if not old_record.context:
             return
-        if covers(new.context, old.context):
-            merged = old.merge(new, latest=self.is_latest(row))
-            if merged.has_same_versions(new):
+        if covers(new_record.context, old_record.context):
+            merged_record = old_record.merge(new_record, latest=self.is_latest(row))
+            if merged_record.has_same_versions(new_record):
                 self.held("I7")
                 return
-        elif table == "records" and old.is_tombstone():
+        elif table == "records" and old_record.is_tombstone():
             # The tombstone was purged, and the key was written again in the same commit.
-            self._check_purge(name, row, old)
+            self._check_purge(node, row, old_record)
             return
-        elif table == "records" and new == old.trimmed():
-            self._check_purge(name, row, old, new)
+        elif table == "records" and new_record == old_record.trimmed():
+            self._check_purge(node, row, old_record, new_record)
             return
-        if table == "held" and self.noted.delivered(name, row, old):
+        if table == "held" and self.noted.delivered(node, row, old_record):
             return
         self.broken(
             "I7",
-            f"in table {table}, the record of {self.told(row)} on {name} lost causal history: "
-            f"{describe(old)} became {describe(new)}",
+            f"in table {table}, the record of {self.told(row)} on {node} lost causal history: "
+            f"{describe(old_record)} became {describe(new_record)}",
         )
 
     def _check_deletion(
-        self, name: str, table: str, row: bytes, old: Record, changes: Changes
+        self, node: str, table: str, row: bytes, old_record: Record, changes: Changes
     ) -> None:
         """Check that a row deletion is legal: tombstone purge, cleanup or completed handoff."""
         if table == "records":
-            for version in old.versions:
-                self.arrivals.left((row, version.actor, version.counter), name)
+            for version in old_record.versions:
+                self.arrivals.left((row, version.actor, version.counter), node)
         if self.is_gone(row):
             return
-        if self.mirrors[name].is_outdated:
-            self._check_set_aside(name, row, old, changes)
+        if self.mirrors[node].is_outdated:
+            self._check_set_aside(node, row, old_record, changes)
             return
         if table == "records":
-            if self.cleared(name, row, old):
+            if self.cleared(node, row, old_record):
                 self.held("I16")
             else:
-                self._check_purge(name, row, old)
+                self._check_purge(node, row, old_record)
             return
-        for hint, (_, new) in changes.get("hints", {}).items():
+        for hint, (_, hint_data) in changes.get("hints", {}).items():
             target = self.target(hint)
-            if new is not None or not target or self._hint(row, target) != hint:
+            if hint_data is not None or not target or self._hint(row, target) != hint:
                 continue
             # The target may have acknowledged the handoff, and then lost its disk.
-            had = self._before_loss.get(target, Mirror()).known(row)
-            lacking = self.noted.lacking(row, old.context, target)
-            if not lacking or covers(had.context, old.context):
+            target_record = self._before_loss.get(target, Mirror()).known(row)
+            problem = self.noted.lacking(row, old_record.context, target)
+            if not problem or covers(target_record.context, old_record.context):
                 self.held("I7")
             else:
                 self.broken(
                     "I7",
-                    f"{name} dropped its copy of {self.told(row)} for {target}, {describe(old)}. "
-                    f"But {lacking}",
+                    f"{node} dropped its copy of {self.told(row)} for {target}, "
+                    f"{describe(old_record)}. But {problem}",
                 )
 
-    def _check_set_aside(self, name: str, row: bytes, old: Record, changes: Changes) -> None:
+    def _check_set_aside(self, node: str, row: bytes, old_record: Record, changes: Changes) -> None:
         """Check that an outdated node keeps the files that it takes out of service."""
-        if any(not (v.deleted or is_delete_marker(v)) for v in old.versions) and (
+        if any(not (v.deleted or is_delete_marker(v)) for v in old_record.versions) and (
             ASIDE not in changes
         ):
-            self.broken("I7", f"{name} erased its record of {self.told(row)}, {describe(old)}")
-        self.losses.record_loss(row, self._without_purged_versions(row, old), EMPTY)
+            self.broken(
+                "I7", f"{node} erased its record of {self.told(row)}, {describe(old_record)}"
+            )
+        self.losses.record_loss(row, self._without_purged_versions(row, old_record), EMPTY)
 
     def _without_purged_versions(self, row: bytes, record: Record) -> Record:
-        purged = self._purged.get(row, {})
-        versions = tuple([v for v in record.versions if v.counter > purged.get(v.actor, 0)])
+        purged_context = self._purged.get(row, {})
+        versions = tuple([v for v in record.versions if v.counter > purged_context.get(v.actor, 0)])
         return self.without_purged(row, Record(record.context, versions, record.replaced))
 
-    def _check_purge(self, name: str, row: bytes, old: Record, new: Record = EMPTY) -> None:
+    def _check_purge(
+        self, node: str, row: bytes, old_record: Record, new_record: Record = EMPTY
+    ) -> None:
         """Check that an owner may purge a record or trim its context.
 
         Only deleted or superseded data may be dropped, and only if no other drive still holds a
         superseded version, which would be resurrected.
         """
-        purged = self._purged.setdefault(row, {})
-        for actor, counter in old.context.items():
-            if actor not in new.context:
-                purged[actor] = max(counter, purged.get(actor, 0))
-        stay = {version.id for version in new.versions}
-        message = f"{name} dropped its record of {self.told(row)}, {describe(old)}"
-        if any(not version.deleted and version.id not in stay for version in old.versions):
+        purged_context = self._purged.setdefault(row, {})
+        for actor, counter in old_record.context.items():
+            if actor not in new_record.context:
+                purged_context[actor] = max(counter, purged_context.get(actor, 0))
+        remaining_ids = {version.id for version in new_record.versions}
+        message = f"{node} dropped its record of {self.told(row)}, {describe(old_record)}"
+        if any(
+            not version.deleted and version.id not in remaining_ids
+            for version in old_record.versions
+        ):
             self.broken("I7", message)
             return
-        for other, mirror in self.mirrors.items():
-            left = [
+        for peer, mirror in self.mirrors.items():
+            superseded_ids = [
                 version.id
                 for version in mirror.known(row).versions
                 if not version.deleted
-                and version.id not in stay
-                and knows(old, version.actor, version.counter)
-                and not self.losses.was_revived(other, row, version)
+                and version.id not in remaining_ids
+                and knows(old_record, version.actor, version.counter)
+                and not self.losses.was_revived(peer, row, version)
             ]
-            if left:
-                self.broken("I3", f"{message}, but {other} still holds {' '.join(left)}")
+            if superseded_ids:
+                self.broken("I3", f"{message}, but {peer} still holds {' '.join(superseded_ids)}")
                 return
         self.held("I7")
 
-    def gone_with(self, row: bytes, old: Record) -> None:
+    def gone_with(self, row: bytes, old_record: Record) -> None:
         """Record the loss of a record on a permanently removed drive."""
         self.dirty[row] = self.touched[row] = None
-        self.losses.record_loss(row, old, EMPTY)
+        self.losses.record_loss(row, old_record, EMPTY)
 
     # Drives that lost durable data.
 
-    def reread(self, name: str, view: Any) -> bool:
+    def reread(self, node: str, view: Any) -> bool:
         """Reload a shadow copy from `view` after a disk fault. Return True if a row is corrupt."""
-        before = self.mirrors[name]
-        now = Mirror()
+        mirror = self.mirrors[node]
+        reloaded = Mirror()
         has_corrupt_row = False
-        tables = ("records", before.records, now.records), ("held", before.held, now.held)
-        for table, had, kept in tables:
+        tables = ("records", mirror.records, reloaded.records), ("held", mirror.held, reloaded.held)
+        for table, old_records, records in tables:
             for row, data in view.scan(table, b""):
                 if data:
-                    found = record_rows.decode(table, row, data)
-                    kept[row] = found.record
-                    if found.is_corrupt:
+                    decoded_row = record_rows.decode(table, row, data)
+                    records[row] = decoded_row.record
+                    if decoded_row.is_corrupt:
                         self._damaged.add(row)
-                        before.pinned |= had.get(row, EMPTY).chunk_digests()
+                        mirror.pinned |= old_records.get(row, EMPTY).chunk_digests()
                         has_corrupt_row = True
-                    if found.is_corrupt and kept is now.records:
+                    if decoded_row.is_corrupt and records is reloaded.records:
                         # The node can get this record back from the other owners.
-                        now.rotten[row] = before.seems(row)
-        now.hints = {r: before.hints.get(r, False) for r, _ in view.scan("hints", b"")}
+                        reloaded.rotten[row] = mirror.seems(row)
+        reloaded.hints = {row: mirror.hints.get(row, False) for row, _ in view.scan("hints", b"")}
         for row, data in view.scan("buckets", b""):
             try:
-                now.buckets[row.decode()] = STATE.decode(row, data)
+                reloaded.buckets[row.decode()] = STATE.decode(row, data)
             except Corrupt:
                 continue
-        self.adopted(name, _layout(view.get("meta", LAYOUT_ROW)))
-        before.is_outdated = _is_outdated(view.get("meta", STANDING_ROW))
-        self.noted.forget(name)
+        self.adopted(node, _layout(view.get("meta", LAYOUT_ROW)))
+        mirror.is_outdated = _is_outdated(view.get("meta", STANDING_ROW))
+        self.noted.forget(node)
         # Update in place, since the callback from `watch` references this object.
-        old = Mirror(before.records, before.held, before.hints, before.buckets)
-        before.records = now.records
-        before.held = now.held
-        before.hints = now.hints
-        before.buckets = now.buckets
-        before.rotten = now.rotten
-        self._before_loss[name] = old
-        old.fragments = before.fragments
-        self.coded.reread(name, old, before, view)
-        for row in dict.fromkeys((*now.records, *now.held)):
-            purged = self._purged.get(row, {})
-            self.losses.record_rollback(name, row, old.known(row), before.known(row), purged)
-        for row in dict.fromkeys((*old.records, *old.held)):
+        old_mirror = Mirror(mirror.records, mirror.held, mirror.hints, mirror.buckets)
+        mirror.records = reloaded.records
+        mirror.held = reloaded.held
+        mirror.hints = reloaded.hints
+        mirror.buckets = reloaded.buckets
+        mirror.rotten = reloaded.rotten
+        self._before_loss[node] = old_mirror
+        old_mirror.fragments = mirror.fragments
+        self.coded.reread(node, old_mirror, mirror, view)
+        for row in dict.fromkeys((*reloaded.records, *reloaded.held)):
+            purged_context = self._purged.get(row, {})
+            self.losses.record_rollback(
+                node, row, old_mirror.known(row), mirror.known(row), purged_context
+            )
+        for row in dict.fromkeys((*old_mirror.records, *old_mirror.held)):
             self.dirty[row] = self.touched[row] = None
-            self.losses.record_loss(row, old.known(row), before.known(row))
+            self.losses.record_loss(row, old_mirror.known(row), mirror.known(row))
         return has_corrupt_row
 
     # Report formatting.
@@ -473,11 +515,11 @@ class DiskRegistry:
 
     def told(self, row: bytes) -> str:
         """Format a row as "bucket/key"."""
-        found = self.locate(row)
-        return f"row {row.hex()}" if found is None else path(found.file)
+        location = self.locate(row)
+        return f"row {row.hex()}" if location is None else path(location.file)
 
-    def broken(self, invariant: str, text: str) -> None:
-        self._tally.broken(invariant, self.now(), text)
+    def broken(self, invariant: str, message: str) -> None:
+        self._tally.broken(invariant, self.now(), message)
 
 
 _identity = attrgetter("write", "stamp", "etag")

@@ -24,61 +24,61 @@ class FeedChecks(FinalChecks):
             node = self.world.running()[0]
             if not self._catch_up(reader):
                 continue
-            listed = self.world.schedule.wait(ListingChecks(self.rest).list_bucket(node, bucket))
-            if any(first.order >= second.order for first, second in pairwise(reader.reports)):
+            etags = self.world.schedule.wait(ListingChecks(self.rest).list_bucket(node, bucket))
+            if any(earlier.order >= later.order for earlier, later in pairwise(reader.reports)):
                 self._broken(reader, "got a change with a lower order than one before it")
-            for file in sorted(p for p in self.history.at if p[0] == bucket):
-                reports = [report for report in reader.reports if report.key == file[1]]
-                if listed is not None:
-                    self._judge(reader, file, reports, listed.get(file[1], ""))
+            for file in sorted(file for file in self.history.at if file[0] == bucket):
+                changes = [change for change in reader.reports if change.key == file[1]]
+                if etags is not None:
+                    self._judge(reader, file, changes, etags.get(file[1], ""))
 
     def _catch_up(self, reader: SimulatedReader) -> bool:
         """Read to the end of the feed, through all nodes in turn. Return False if that fails."""
         schedule = self.world.schedule
         nodes = self.world.running()
         schedule.run_while(lambda: reader.is_busy, schedule.now + 60.0)
-        for turn in range(PAGES_MAX):
-            node = nodes[turn % len(nodes)]
-            got = schedule.wait(reader.read(node, WHOLE))
-            if got is True:
+        for page_number in range(PAGES_MAX):
+            node = nodes[page_number % len(nodes)]
+            page_result = schedule.wait(reader.read(node, WHOLE))
+            if page_result is True:
                 return True
-            if isinstance(got, Response) and not got.stale:
-                told = f"{got.failed or got.status} {got.body.decode()}"
-                self._broken(reader, f"got from {node} at rest: {told}")
+            if isinstance(page_result, Response) and not page_result.stale:
+                error = f"{page_result.failed or page_result.status} {page_result.body.decode()}"
+                self._broken(reader, f"got from {node} at rest: {error}")
                 return False
         self._broken(reader, f"is not at the end of the feed after {PAGES_MAX} pages at rest")
         return False
 
     def _judge(
-        self, reader: SimulatedReader, file: FileId, reports: list[ReceivedChange], etag: str
+        self, reader: SimulatedReader, file: FileId, changes: list[ReceivedChange], etag: str
     ) -> None:
         """Check the changes that a reader received for a file against its listed `etag`."""
-        live = self.live
+        live_checks = self.live
         by_etag = self.history.by_etag
-        writes = [by_etag.get(report.etag) for report in reports if report.etag]
-        told = [write for write in writes if write is not None and write.file == file]
-        known = max(reports, key=lambda report: report.order).etag if reports else ""
-        wrong = ""
-        concerned = list[Write | None]()
-        if len(told) < len(writes):
+        writes = [by_etag.get(change.etag) for change in changes if change.etag]
+        file_writes = [write for write in writes if write is not None and write.file == file]
+        feed_etag = max(changes, key=lambda change: change.order).etag if changes else ""
+        problem = ""
+        suspect_writes = list[Write | None]()
+        if len(file_writes) < len(writes):
             self._broken(reader, f"received a version of {path(file)} that nobody wrote")
-        elif known != etag and (reports or self._is_owed(reader, by_etag.get(etag))):
-            have = [by_etag[each].id if each else "no file" for each in (known, etag)]
-            wrong = f"ends with {have[0]} of {path(file)}, but the store has {have[1]}"
-            concerned += [by_etag.get(known), by_etag.get(etag)]
-        for newer, older in pairwise(told):
+        elif feed_etag != etag and (changes or self._is_owed(reader, by_etag.get(etag))):
+            labels = [by_etag[tag].id if tag else "no file" for tag in (feed_etag, etag)]
+            problem = f"ends with {labels[0]} of {path(file)}, but the store has {labels[1]}"
+            suspect_writes += [by_etag.get(feed_etag), by_etag.get(etag)]
+        for newer, older in pairwise(file_writes):
             if self._has_replaced(newer, older):
-                wrong = f"received {older.id} of {path(file)} after {newer.id}, which replaced it"
-                concerned += [newer, older]
+                problem = f"received {older.id} of {path(file)} after {newer.id}, which replaced it"
+                suspect_writes += [newer, older]
         losses = self.registry.losses
-        if not wrong:
-            live.tally.held("I21", 1 + len(reports))
-        elif any(self._was_lost(file, write) for write in concerned):
-            live.excused["disk lost"] += 1
-        elif losses.put_back & {write.id for write in told}:
-            live.excused["put back"] += 1
+        if not problem:
+            live_checks.tally.held("I21", 1 + len(changes))
+        elif any(self._was_lost(file, write) for write in suspect_writes):
+            live_checks.excused["disk lost"] += 1
+        elif losses.put_back & {write.id for write in file_writes}:
+            live_checks.excused["put back"] += 1
         else:
-            self._broken(reader, f"{wrong}; {self.rest.records(file)}")
+            self._broken(reader, f"{problem}; {self.rest.records(file)}")
 
     def _was_lost(self, file: FileId, write: Write | None) -> bool:
         """Return True if a write, or the write that superseded it, existed only on a lost disk.
@@ -105,6 +105,6 @@ class FeedChecks(FinalChecks):
         orders = [[registry.versions[d].order for d in registry.dots[w.id]] for w in (newer, older)]
         return max(orders[1]) < min(orders[0])
 
-    def _broken(self, reader: SimulatedReader, text: str) -> None:
-        who = f"The reader r{reader.number + 1} of {reader.planned.bucket}"
-        self.broken("I21", f"{who} {text}")
+    def _broken(self, reader: SimulatedReader, message: str) -> None:
+        subject = f"The reader r{reader.number + 1} of {reader.planned.bucket}"
+        self.broken("I21", f"{subject} {message}")

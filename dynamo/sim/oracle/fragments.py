@@ -65,43 +65,47 @@ class FragmentChecks:
     """The members that are being removed, and have been down during their removal."""
 
     def note_bucket(self, bucket: Bucket) -> None:
-        if m := setting_of(bucket.properties).m:
-            self.spare[bucket.bucket_id] = min(m, self.spare.get(bucket.bucket_id, m))
+        if parity := setting_of(bucket.properties).m:
+            self.spare[bucket.bucket_id] = min(parity, self.spare.get(bucket.bucket_id, parity))
 
-    def committed(self, name: str, mirror: Mirror, changes: Changes) -> None:
+    def committed(self, node: str, mirror: Mirror, changes: Changes) -> None:
         """Track and check a commit whose records are already in the shadow copy."""
         if not self.spare:
             return
-        for row, (_, new) in changes.get(fragment_rows.FRAGMENTS, {}).items():
-            if (old := mirror.fragments.pop(row, None)) is not None:
-                self.places[content_of(row, old)].discard((name, old.k, old.index))
-                mirror.unnamed.update(dict.fromkeys(old.own_chunks, self.registry.now()))
-            if new is not None:
-                fragment = self._add(name, mirror, row, new)
-                if risk := chunks_at_risk(self.registry.drives[name], set(fragment.own_chunks)):
-                    self.registry.broken("I25", f"{name} stored a fragment, but {risk}")
-            elif old is not None:
-                self._check(content_of(row, old), f"{name} has freed a fragment")
+        for row, (_, new_data) in changes.get(fragment_rows.FRAGMENTS, {}).items():
+            if (old_fragment := mirror.fragments.pop(row, None)) is not None:
+                self.places[content_of(row, old_fragment)].discard(
+                    (node, old_fragment.k, old_fragment.index)
+                )
+                mirror.unnamed.update(dict.fromkeys(old_fragment.own_chunks, self.registry.now()))
+            if new_data is not None:
+                fragment = self._add(node, mirror, row, new_data)
+                if risk := chunks_at_risk(self.registry.drives[node], set(fragment.own_chunks)):
+                    self.registry.broken("I25", f"{node} stored a fragment, but {risk}")
+            elif old_fragment is not None:
+                self._check(content_of(row, old_fragment), f"{node} has freed a fragment")
         for row in (*changes.get("records", ()), *changes.get("held", ())):
             for version in _coded_in(mirror, row):
-                self._check((row, content_id(version.chunks)), f"{name} has no copy")
+                self._check((row, content_id(version.chunks)), f"{node} has no copy")
 
-    def reread(self, name: str, old: Mirror, mirror: Mirror, view: Any) -> None:
+    def reread(self, node: str, old_mirror: Mirror, mirror: Mirror, view: Any) -> None:
         """Reload a drive's fragments after a disk fault."""
-        self._lose(name, old, is_excused=True)
+        self._lose(node, old_mirror, is_excused=True)
         mirror.fragments = {}
         for row, data in view.scan(fragment_rows.FRAGMENTS, b""):
-            self._add(name, mirror, row, data)
+            self._add(node, mirror, row, data)
         for row in (*mirror.records, *mirror.held):
-            had = [version.chunks for version in old.known(row).versions]
-            back = [version for version in _coded_in(mirror, row) if version.chunks not in had]
-            self.revived.update((row, content_id(version.chunks)) for version in back)
+            old_bodies = [version.chunks for version in old_mirror.known(row).versions]
+            revived_versions = [
+                version for version in _coded_in(mirror, row) if version.chunks not in old_bodies
+            ]
+            self.revived.update((row, content_id(version.chunks)) for version in revived_versions)
 
-    def departed(self, name: str, mirror: Mirror, *, is_excused: bool) -> None:
+    def departed(self, node: str, mirror: Mirror, *, is_excused: bool) -> None:
         """Check that enough fragments remain after a node has left the ring."""
-        self._lose(name, mirror, is_excused=is_excused)
+        self._lose(node, mirror, is_excused=is_excused)
         for row, fragment in mirror.fragments.items():
-            self._check(content_of(row, fragment), f"{name} has left")
+            self._check(content_of(row, fragment), f"{node} has left")
 
     def end_rollback(self) -> None:
         """Revoke the exemption of the revived bodies that a node has set aside."""
@@ -110,20 +114,24 @@ class FragmentChecks:
     def is_unreadable(self, file: FileId) -> bool:
         """Return True if a disk rollback resurrected a version whose fragments were freed."""
         rows = [row for _, row in self.registry.rows(file)] if self.revived else []
-        return any(each[0] in rows and not self.survives(each, 0) for each in self.revived)
+        return any(content[0] in rows and not self.survives(content, 0) for content in self.revived)
 
     def is_coded(self, content: RowContent) -> bool:
         """Return True if any drive has flagged a version with this body as erasure-coded."""
-        versions = (v for m in self.registry.mirrors.values() for v in _coded_in(m, content[0]))
+        versions = (
+            v for mirror in self.registry.mirrors.values() for v in _coded_in(mirror, content[0])
+        )
         return any(content_id(version.chunks) == content[1] for version in versions)
 
     def survives(self, content: RowContent, losses: int, *, with_gone: bool = False) -> bool:
         """Return True if the body can be reconstructed after any `losses` hosts fail."""
         places = {*self.places.get(content, ()), *(self.gone.get(content, ()) if with_gone else ())}
-        hosts = sorted({host_of(name) for name, _, _ in places})
+        hosts = sorted({host_of(node) for node, _, _ in places})
         return len(hosts) > losses and all(
-            _is_readable({(k, index) for name, k, index in places if host_of(name) not in lost})
-            for lost in combinations(hosts, losses)
+            _is_readable(
+                {(k, index) for node, k, index in places if host_of(node) not in lost_hosts}
+            )
+            for lost_hosts in combinations(hosts, losses)
         )
 
     def _is_needed(self, content: RowContent) -> bool:
@@ -135,8 +143,8 @@ class FragmentChecks:
         row = content[0]
         mirrors = self.registry.mirrors
         return any(
-            name not in self.given_up or not self._is_replaced(row, version)
-            for name, mirror in mirrors.items()
+            node not in self.given_up or not self._is_replaced(row, version)
+            for node, mirror in mirrors.items()
             for version in _coded_in(mirror, row)
             if content_id(version.chunks) == content[1]
         )
@@ -146,35 +154,41 @@ class FragmentChecks:
         mirrors = self.registry.mirrors
         return any(
             record.context.get(version.actor, 0) >= version.counter
-            and all(other.chunks != version.chunks for other in record.versions)
-            for record in (mirrors[n].known(row) for n in mirrors if n not in self.given_up)
+            and all(sibling.chunks != version.chunks for sibling in record.versions)
+            for record in (
+                mirrors[node].known(row) for node in mirrors if node not in self.given_up
+            )
         )
 
-    def _add(self, name: str, mirror: Mirror, row: bytes, data: bytes) -> Fragment:
-        new = mirror.fragments[row] = FRAGMENT.decode(row, data)
-        self.places.setdefault(content_of(row, new), set()).add((name, new.k, new.index))
-        return new
+    def _add(self, node: str, mirror: Mirror, row: bytes, data: bytes) -> Fragment:
+        fragment = mirror.fragments[row] = FRAGMENT.decode(row, data)
+        self.places.setdefault(content_of(row, fragment), set()).add(
+            (node, fragment.k, fragment.index)
+        )
+        return fragment
 
-    def _lose(self, name: str, mirror: Mirror, *, is_excused: bool) -> None:
+    def _lose(self, node: str, mirror: Mirror, *, is_excused: bool) -> None:
         for row, fragment in mirror.fragments.items():
             content = content_of(row, fragment)
-            place = (name, fragment.k, fragment.index)
+            place = (node, fragment.k, fragment.index)
             self.places[content].discard(place)
             if is_excused:
                 self.gone.setdefault(content, set()).add(place)
 
-    def _check(self, content: RowContent, what: str) -> None:
+    def _check(self, content: RowContent, event: str) -> None:
         registry = self.registry
         row = content[0]
         if content in self.revived or not self._is_needed(content) or registry.is_gone(row):
             return
-        found = registry.locate(row)
-        assert found is not None
-        m = self.spare[found.bucket.bucket_id]
-        if self.survives(content, m, with_gone=True):
+        location = registry.locate(row)
+        assert location is not None
+        parity = self.spare[location.bucket.bucket_id]
+        if self.survives(content, parity, with_gone=True):
             registry.held("I25")
         else:
-            message = f"{what} of {registry.told(row)}, which does not survive the loss of {m}"
+            message = (
+                f"{event} of {registry.told(row)}, which does not survive the loss of {parity}"
+            )
             registry.broken("I25", f"{message}: {describe_places(self.places.get(content, set()))}")
 
 
@@ -186,15 +200,16 @@ def content_of(row: bytes, fragment: Fragment) -> RowContent:
 def describe_places(places: set[Place]) -> str:
     """Return fragments as text, for example `n1 has 0 of k=2, n3 has 2 of k=2`."""
     return (
-        ", ".join(f"{name} has {i} of k={k}" for name, k, i in sorted(places)) or "nobody has any"
+        ", ".join(f"{node} has {index} of k={k}" for node, k, index in sorted(places))
+        or "nobody has any"
     )
 
 
-def _is_readable(left: set[tuple[int, int]]) -> bool:
-    sizes = [k for k, _ in left]
+def _is_readable(fragments: set[tuple[int, int]]) -> bool:
+    sizes = [k for k, _ in fragments]
     return any(sizes.count(k) >= k for k in sizes)
 
 
 def _coded_in(mirror: Mirror, row: bytes) -> Iterator[Version]:
-    for kept in (mirror.records, mirror.held):
-        yield from (version for version in kept.get(row, EMPTY).versions if version.coded)
+    for records in (mirror.records, mirror.held):
+        yield from (version for version in records.get(row, EMPTY).versions if version.coded)

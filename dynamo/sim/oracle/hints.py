@@ -45,11 +45,11 @@ class Drives(Protocol):
     @property
     def held(self) -> Callable[[str], None]: ...
 
-    def broken(self, invariant: str, text: str) -> None: ...
+    def broken(self, invariant: str, message: str) -> None: ...
 
     def hinted(self, row: bytes, target: str) -> list[str]: ...
 
-    def target(self, hint: bytes) -> str: ...
+    def target(self, hint_row: bytes) -> str: ...
 
     def told(self, row: bytes) -> str: ...
 
@@ -62,62 +62,70 @@ class HintChecks:
     _tracked: dict[tuple[str, bytes], TrackedHint] = attrs.field(factory=dict)
     """The pending hints, by (node, hint row)."""
 
-    def committed(self, name: str, changes: Changes) -> None:
+    def committed(self, node: str, changes: Changes) -> None:
         """Track a commit's new hints and check its deleted ones. Requires updated shadow copies."""
-        for hint, (_, new) in changes.get("hints", {}).items():
-            if new is not None:
-                self._track(name, hint, new)
-            elif note := self._tracked.pop((name, hint), None):
-                self._dropped(name, note)
+        for hint_row, (_, new_data) in changes.get("hints", {}).items():
+            if new_data is not None:
+                self._track(node, hint_row, new_data)
+            elif hint := self._tracked.pop((node, hint_row), None):
+                self._dropped(node, hint)
 
     def forget(self, drive: str) -> None:
         """Stop tracking the hints on, or addressed to, a drive that has lost data."""
-        kept = {p: n for p, n in self._tracked.items() if drive not in (p[0], n.target)}
-        self._tracked = kept
+        remaining_hints = {
+            key: hint for key, hint in self._tracked.items() if drive not in (key[0], hint.target)
+        }
+        self._tracked = remaining_hints
 
     def left(self, drive: str) -> None:
         """Stop tracking the hints on a node that has left. It can rejoin only with an empty
         disk."""
-        self._tracked = {at: note for at, note in self._tracked.items() if at[0] != drive}
+        self._tracked = {key: hint for key, hint in self._tracked.items() if key[0] != drive}
 
-    def before(self, at: float) -> list[tuple[str, TrackedHint]]:
-        """Return (node, hint) for each hint last written no later than `at`."""
-        return [(node, note) for (node, _), note in self._tracked.items() if note.at <= at]
+    def before(self, cutoff: float) -> list[tuple[str, TrackedHint]]:
+        """Return (node, hint) for each hint last written no later than `cutoff`."""
+        return [(node, hint) for (node, _), hint in self._tracked.items() if hint.at <= cutoff]
 
-    def _track(self, name: str, hint: bytes, data: bytes) -> None:
-        target = self.registry.target(hint)
+    def _track(self, node: str, hint_row: bytes, data: bytes) -> None:
+        target = self.registry.target(hint_row)
         try:
-            decoded = HINT.decode(hint, data)
+            hint = HINT.decode(hint_row, data)
         except Corrupt:
             return
-        row = row_keys.row(decoded.bucket_id, decoded.key)
-        context = dict(self.registry.mirrors[name].known(row).context)
+        row = row_keys.row(hint.bucket_id, hint.key)
+        context = dict(self.registry.mirrors[node].known(row).context)
         now = self.registry.now() + START_S
-        self._tracked[name, hint] = TrackedHint(row, target, context, now)
+        self._tracked[node, hint_row] = TrackedHint(row, target, context, now)
 
-    def _dropped(self, name: str, note: TrackedHint) -> None:
+    def _dropped(self, node: str, hint: TrackedHint) -> None:
         """Check that a deleted hint's data was delivered."""
-        lacking = self.lacking(note.row, note.context, note.target)
-        if not lacking:
+        problem = self.lacking(hint.row, hint.context, hint.target)
+        if not problem:
             self.registry.held("I7")
             return
         self.registry.broken(
             "I7",
-            f"{name} dropped its hint for {note.target} of {self.registry.told(note.row)}, which "
-            f"stood for {note.context}. But {lacking}",
+            f"{node} dropped its hint for {hint.target} of {self.registry.told(hint.row)}, which "
+            f"stood for {hint.context}. But {problem}",
         )
 
     # Fallback replicas.
 
-    def delivered(self, name: str, row: bytes, old: Record) -> bool:
-        """Return True if all hint targets have the fallback record `old`.
+    def delivered(self, node: str, row: bytes, old_record: Record) -> bool:
+        """Return True if all hint targets have the fallback record `old_record`.
 
         The record may then have been deleted and recreated within one commit, which looks like a
         loss of causal history.
         """
-        targets = [n.target for (at, _), n in self._tracked.items() if (at, n.row) == (name, row)]
-        theirs = [self.registry.mirrors.get(target) for target in targets]
-        if not theirs or not all(t and covers(t.known(row).context, old.context) for t in theirs):
+        targets = [
+            hint.target
+            for (holder, _), hint in self._tracked.items()
+            if (holder, hint.row) == (node, row)
+        ]
+        mirrors = [self.registry.mirrors.get(target) for target in targets]
+        if not mirrors or not all(
+            mirror and covers(mirror.known(row).context, old_record.context) for mirror in mirrors
+        ):
             return False
         self.registry.held("I7")
         return True
@@ -134,9 +142,9 @@ class HintChecks:
         if target in owners:
             return f"{target} only knows {self._known(target, row)}"
         for owner in owners:
-            known = self._known(owner, row)
-            if not covers(known, context) and not registry.hinted(row, owner):
-                return f"{owner} only knows {known}, and there is no hint for it"
+            owner_context = self._known(owner, row)
+            if not covers(owner_context, context) and not registry.hinted(row, owner):
+                return f"{owner} only knows {owner_context}, and there is no hint for it"
         return ""
 
     def _known(self, node: str, row: bytes) -> Context:

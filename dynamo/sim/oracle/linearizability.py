@@ -82,19 +82,25 @@ def find_contradiction(
 ) -> Contradiction | None:
     """Return None if the history of an initially absent file is linearizable."""
     search = _Search(list(calls))
-    best = _Prefix(0, 0, ABSENT)
-    stack = [best]
+    longest_prefix = _Prefix(0, 0, ABSENT)
+    stack = [longest_prefix]
     is_proven = False
     for _ in range(steps_max):
         prefix = stack.pop()
         if _first_missing(prefix.answered) == len(search.answered):
             return None
-        best = max(best, prefix, key=lambda each: _first_missing(each.answered))
-        stack += reversed([longer for longer in search.longer(prefix) if search.is_new(longer)])
+        longest_prefix = max(
+            longest_prefix, prefix, key=lambda candidate: _first_missing(candidate.answered)
+        )
+        stack += reversed(
+            [extension for extension in search.longer(prefix) if search.is_new(extension)]
+        )
         if not stack:
             is_proven = True
             break
-    return Contradiction(search.answered[_first_missing(best.answered)], best.state, is_proven)
+    return Contradiction(
+        search.answered[_first_missing(longest_prefix.answered)], longest_prefix.state, is_proven
+    )
 
 
 class _Search:
@@ -115,47 +121,51 @@ class _Search:
     def longer(self, prefix: _Prefix) -> Iterator[_Prefix]:
         """Yield the extensions of a partial linearization by one operation, most promising
         first."""
-        first = _first_missing(prefix.answered)
-        until = self.answered[first].ended
+        first_index = _first_missing(prefix.answered)
+        deadline = self.answered[first_index].ended
         writes = []
-        for number in range(first, len(self.answered)):
-            if self._earliest[number] > until:
+        for index in range(first_index, len(self.answered)):
+            if self._earliest[index] > deadline:
                 break
-            call = self.answered[number]
-            if prefix.answered >> number & 1 or call.begun > until:
+            call = self.answered[index]
+            if prefix.answered >> index & 1 or call.begun > deadline:
                 continue
             state = call.after(prefix.state)
             if state is None:
                 continue
-            taken = _Prefix(prefix.answered | 1 << number, prefix.unknown, state)
+            extension = _Prefix(prefix.answered | 1 << index, prefix.unknown, state)
             if call.is_read_only:
-                yield taken  # Postponing a read-only operation never helps.
+                yield extension  # Postponing a read-only operation never helps.
                 return
-            writes.append(taken)
+            writes.append(extension)
         yield from writes
-        yield from self._with_unknown(prefix, until)
+        yield from self._with_unknown(prefix, deadline)
 
-    def _with_unknown(self, prefix: _Prefix, until: float) -> Iterator[_Prefix]:
+    def _with_unknown(self, prefix: _Prefix, deadline: float) -> Iterator[_Prefix]:
         """Yield extensions of `prefix` by one operation of unknown outcome, skipping duplicates."""
-        tried = set()
-        for number, call in enumerate(self._unknown):
-            if call.begun > until:
+        tried_effects = set()
+        for index, call in enumerate(self._unknown):
+            if call.begun > deadline:
                 return
             state = call.after(prefix.state)
             effect = (call.needs, state if state in self._needed else None)
-            if state is not None and not prefix.unknown >> number & 1 and effect not in tried:
-                tried.add(effect)
-                yield _Prefix(prefix.answered, prefix.unknown | 1 << number, state)
+            if (
+                state is not None
+                and not prefix.unknown >> index & 1
+                and effect not in tried_effects
+            ):
+                tried_effects.add(effect)
+                yield _Prefix(prefix.answered, prefix.unknown | 1 << index, state)
 
     def is_new(self, prefix: _Prefix) -> bool:
         """Memoize a partial linearization, and return False if it is redundant.
 
         It is redundant if the same state was reached with a subset of its indeterminate operations.
         """
-        earlier = self._seen.setdefault((prefix.answered, prefix.state), [])
-        if any(used & prefix.unknown == used for used in earlier):
+        visited_masks = self._seen.setdefault((prefix.answered, prefix.state), [])
+        if any(mask & prefix.unknown == mask for mask in visited_masks):
             return False
-        earlier.append(prefix.unknown)
+        visited_masks.append(prefix.unknown)
         return True
 
 

@@ -15,41 +15,51 @@ from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle.quiescent import FinalChecks
 from dynamo.sim.world.history import FileId, folder_of, path
 
-WHOLE, PAGE, PAGES_MAX = 1000, 3, 50
-"""Page sizes for single-page and paginated listings, and the maximum page count."""
+WHOLE = 1000
+"""The page size at which a listing has a single page."""
+
+PAGE = 3
+PAGES_MAX = 50
 
 
 class ListingChecks(FinalChecks):
-    def listings(self, shown: dict[FileId, frozenset[str]]) -> None:
+    def listings(self, visible_ids: dict[FileId, frozenset[str]]) -> None:
         """Check that every node lists exactly the readable keys, and reports correct totals.
 
-        `shown` maps each key to the write ids that reads returned.
+        `visible_ids` maps each key to the write ids that reads returned.
         """
-        shown = self._revived() | shown
-        work = [
-            (node, bucket, WHOLE if (number + turn) % 3 == 0 else PAGE)
+        visible_ids = self._revived() | visible_ids
+        jobs = [
+            (node, bucket, WHOLE if (number + node_index) % 3 == 0 else PAGE)
             for number, bucket in enumerate(BUCKETS)
-            for turn, node in enumerate(self.world.running())
+            for node_index, node in enumerate(self.world.running())
         ]
-        for node, bucket, limit in work:
-            listed = self.world.schedule.wait(self.list_bucket(node, bucket, limit))
-            if listed is None:
+        for node, bucket, limit in jobs:
+            etags = self.world.schedule.wait(self.list_bucket(node, bucket, limit))
+            if etags is None:
                 continue
-            there = {key: ids for (of, key), ids in shown.items() if of == bucket and ids}
-            for key in sorted({*listed, *there}):
-                if (key in listed) != (key in there):
-                    told = "is listed but not found" if key in listed else "is found but not listed"
-                    self._broken(f"{path((bucket, key))} {told} at {node}")
-                elif not self._is_among(listed[key], there[key]):
-                    told = (
-                        f"is listed with ETag {listed[key][:12]} but read as {sorted(there[key])}"
+            readable_keys = {
+                key: ids
+                for (key_bucket, key), ids in visible_ids.items()
+                if key_bucket == bucket and ids
+            }
+            for key in sorted({*etags, *readable_keys}):
+                if (key in etags) != (key in readable_keys):
+                    problem = (
+                        "is listed but not found" if key in etags else "is found but not listed"
                     )
-                    self._broken(f"{path((bucket, key))} {told} at {node}")
+                    self._broken(f"{path((bucket, key))} {problem} at {node}")
+                elif not self._is_among(etags[key], readable_keys[key]):
+                    problem = (
+                        f"is listed with ETag {etags[key][:12]} but read as "
+                        f"{sorted(readable_keys[key])}"
+                    )
+                    self._broken(f"{path((bucket, key))} {problem} at {node}")
                 else:
                     self.held("I12")
-        self._folders(shown)
+        self._folders(visible_ids)
         self._totals()
-        self._bucket_totals(Counter(bucket for (bucket, _), ids in shown.items() if ids))
+        self._bucket_totals(Counter(bucket for (bucket, _), ids in visible_ids.items() if ids))
 
     def _revived(self) -> dict[FileId, frozenset[str]]:
         """Return the writes of files that a disk rollback resurrected without their fragments.
@@ -62,17 +72,23 @@ class ListingChecks(FinalChecks):
             if self.registry.coded.is_unreadable(file)
         }
 
-    def _folders(self, shown: dict[FileId, frozenset[str]]) -> None:
+    def _folders(self, visible_ids: dict[FileId, frozenset[str]]) -> None:
         """Check that delimited listings return exactly the common prefixes of the readable keys."""
         nodes = cycle(self.world.running())
         for bucket, delimiter in product(BUCKETS, filter(None, DELIMITERS)):
             node = next(nodes)
-            listed = self.world.schedule.wait(self.list_bucket(node, bucket, delimiter=delimiter))
-            keys = [key for (of, key), ids in shown.items() if of == bucket and ids]
-            there = {folder_of(key, delimiter) or key for key in keys}
-            if listed is not None and (wrong := there.symmetric_difference(listed)):
-                what = f"{bucket} with the delimiter {delimiter!r}"
-                self._broken(f"the listing of {what} at {node} is wrong about {sorted(wrong)}")
+            etags = self.world.schedule.wait(self.list_bucket(node, bucket, delimiter=delimiter))
+            keys = [
+                key
+                for (key_bucket, key), ids in visible_ids.items()
+                if key_bucket == bucket and ids
+            ]
+            expected_keys = {folder_of(key, delimiter) or key for key in keys}
+            if etags is not None and (wrong_keys := expected_keys.symmetric_difference(etags)):
+                subject = f"{bucket} with the delimiter {delimiter!r}"
+                self._broken(
+                    f"the listing of {subject} at {node} is wrong about {sorted(wrong_keys)}"
+                )
 
     def _is_among(self, etag: str, ids: frozenset[str]) -> bool:
         write = self.history.by_etag.get(etag)
@@ -95,77 +111,81 @@ class ListingChecks(FinalChecks):
         options = {"limit": str(limit)} if r is None else {"limit": str(limit), "r": str(r)}
         if delimiter:
             options["delimiter"] = delimiter
-        listed: dict[str, str] = {}
+        etags: dict[str, str] = {}
         for _ in range(PAGES_MAX):
-            answer = await self.clients.ask_reconnecting(node, requests.get_page(bucket, options))
-            if answer.status != 200:
-                told = answer.failed or answer.status
+            response = await self.clients.ask_reconnecting(node, requests.get_page(bucket, options))
+            if response.status != 200:
+                error = response.failed or response.status
                 if must:
-                    self._broken(f"{node} answered {told} to a listing of {bucket} at rest")
+                    self._broken(f"{node} answered {error} to a listing of {bucket} at rest")
                 return None
-            page = msgspec.json.decode(answer.body)
-            listed.update((entry["key"], entry["etag"]) for entry in page["objects"])
-            listed.update(dict.fromkeys(page["prefixes"], ""))
+            page = msgspec.json.decode(response.body)
+            etags.update((entry["key"], entry["etag"]) for entry in page["objects"])
+            etags.update(dict.fromkeys(page["prefixes"], ""))
             if not page["next"]:
                 break
             options["start_after"] = page["next"]
-        return listed
+        return etags
 
     def _totals(self) -> None:
         """Check each node's own object and byte counts. Its figures for peers may be stale."""
         for node in self.world.running():
-            answer = self.clients.answer(node, request_bytes(b"GET", b"/v1/cluster", []))
-            if answer.status != 200:
+            response = self.clients.answer(node, request_bytes(b"GET", b"/v1/cluster", []))
+            if response.status != 200:
                 self._broken(f"{node} did not answer GET /v1/cluster at rest")
                 continue
-            hosts = msgspec.json.decode(answer.body)["members"]
-            for member in (each for host in hosts for each in host.get("processes") or [host]):
+            hosts = msgspec.json.decode(response.body)["members"]
+            for member in (
+                process for host in hosts for process in host.get("processes") or [host]
+            ):
                 if member["name"] == node:
                     self._count(node, (member["objects"], member["bytes"]))
 
-    def _count(self, node: str, told: tuple[int, int]) -> None:
-        kept = self.registry.mirrors[node].records.values()
-        live = [r for r in kept if any(not v.deleted for v in r.versions)]
-        size = sum(v.size for r in kept for v in r.versions)
-        if told == (len(live), size):
+    def _count(self, node: str, reported_totals: tuple[int, int]) -> None:
+        records = self.registry.mirrors[node].records.values()
+        live_records = [record for record in records if any(not v.deleted for v in record.versions)]
+        total_bytes = sum(v.size for record in records for v in record.versions)
+        if reported_totals == (len(live_records), total_bytes):
             self.held("I12")
         elif self.rest.doubtful(node):
             # A node cannot know what a corrupt row held. Its next start counts everything again.
             self.live.excused["totals after damage"] += 1
         else:
-            there = f"it has {len(live)} objects and {size} bytes"
-            self._broken(f"{node} reports the totals {told}, but {there}")
+            actual_totals = f"it has {len(live_records)} objects and {total_bytes} bytes"
+            self._broken(f"{node} reports the totals {reported_totals}, but {actual_totals}")
 
-    def _bucket_totals(self, files: Counter[str]) -> None:
-        """Check bucket object counts reported as accurate against the readable `files`."""
-        running = self.world.running()
-        if any(self.rest.doubtful(node) for node in running):
+    def _bucket_totals(self, file_counts: Counter[str]) -> None:
+        """Check bucket object counts reported as accurate against the readable `file_counts`."""
+        nodes = self.world.running()
+        if any(self.rest.doubtful(node) for node in nodes):
             return
-        for node in running:
-            wrong = self._wrong_totals(node, files)
-            if wrong:
+        for node in nodes:
+            problems = self._wrong_totals(node, file_counts)
+            if problems:
                 # Counts are cached for up to `FRESH_S`.
                 self.world.run_for(FRESH_S)
-                wrong = self._wrong_totals(node, files)
-            for text in wrong:
-                self._broken(text)
+                problems = self._wrong_totals(node, file_counts)
+            for message in problems:
+                self._broken(message)
 
-    def _wrong_totals(self, node: str, files: Counter[str]) -> list[str]:
+    def _wrong_totals(self, node: str, file_counts: Counter[str]) -> list[str]:
         """Describe each wrong object count that `node` reports as accurate."""
-        answer = self.clients.answer(node, request_bytes(b"GET", b"/v1/buckets", []))
-        if answer.status != 200:
+        response = self.clients.answer(node, request_bytes(b"GET", b"/v1/buckets", []))
+        if response.status != 200:
             return [f"{node} did not answer GET /v1/buckets at rest"]
-        wrong = []
-        for told in msgspec.json.decode(answer.body)["buckets"]:
-            there = files[told["name"]]
-            if told["name"] not in BUCKETS:
+        problems = []
+        for bucket in msgspec.json.decode(response.body)["buckets"]:
+            readable_count = file_counts[bucket["name"]]
+            if bucket["name"] not in BUCKETS:
                 continue  # The oracle has not read the files of other buckets.
-            if told["objects"] == there:
+            if bucket["objects"] == readable_count:
                 self.held("I12")
-            elif told["exact"]:
-                found = f"{told['objects']} files in {told['name']}"
-                wrong.append(f"{node} reports {found}, but {there} can be read")
-        return wrong
+            elif bucket["exact"]:
+                reported_count = f"{bucket['objects']} files in {bucket['name']}"
+                problems.append(
+                    f"{node} reports {reported_count}, but {readable_count} can be read"
+                )
+        return problems
 
-    def _broken(self, text: str) -> None:
-        self.broken("I12", text)
+    def _broken(self, message: str) -> None:
+        self.broken("I12", message)

@@ -28,48 +28,53 @@ class NodeViews:
         self.all_up_since = (self.all_up_since or now) if self.is_well() else None
         self.recovered_since = (self.recovered_since or now) if self.is_whole() else None
 
-    def is_well(self, entry: str = "") -> bool:
+    def is_well(self, coordinator: str = "") -> bool:
         """Return True if all nodes are running and consider each other up, even in disk recovery.
 
-        `entry` names a coordinator whose view is checked too, since it may have left the ring.
+        The view of `coordinator` is checked too, since it may have left the ring.
         """
         names = self.world.present()
-        nodes = [self.world.hosts[name].node for name in ([*names, entry] if entry else names)]
-        return all(n and n.view.joined and all(map(n.view.is_healthy, names)) for n in nodes)
+        nodes = [
+            self.world.hosts[name].node
+            for name in ([*names, coordinator] if coordinator else names)
+        ]
+        return all(
+            node and node.view.joined and all(map(node.view.is_healthy, names)) for node in nodes
+        )
 
-    def is_whole(self, away: Sequence[str] = ()) -> bool:
+    def is_whole(self, down_nodes: Sequence[str] = ()) -> bool:
         """Return True if all nodes consider each other up and have finished disk recovery.
 
-        The nodes in `away` are excluded, and must be considered down.
+        `down_nodes` are excluded, and must be considered down.
         """
         names = self.world.present()
         return all(
             node is not None
             and node.view.joined
             and not node.node_state.refilling
-            and all(node.view.is_healthy(name) == (name not in away) for name in names)
-            for node in (self.world.hosts[name].node for name in names if name not in away)
+            and all(node.view.is_healthy(name) == (name not in down_nodes) for name in names)
+            for node in (self.world.hosts[name].node for name in names if name not in down_nodes)
         )
 
     def mistaken(self) -> list[str]:
         """Describe each case in which a node considers a stopped member to be up."""
-        running = self.world.running()
+        running_nodes = self.world.running()
         return [
             f"{name} believes that {member.name} is up"
-            for name in running
+            for name in running_nodes
             for member in self.world.node(name).view.members()
-            if member.liveness in ("alive", "suspect") and member.name not in running
+            if member.liveness in ("alive", "suspect") and member.name not in running_nodes
         ]
 
-    def is_away(self, name: str, other: str) -> bool:
+    def is_away(self, name: str, peer: str) -> bool:
         """Return True if the node `name` believes that the other one is down."""
         node = self.world.hosts[name].node
-        return node is not None and not sees(node.view, other)
+        return node is not None and not sees(node.view, peer)
 
     def serves(self, name: str, since: float) -> bool:
         """Return True if the node belongs to the cluster and was first started before `since`."""
-        at = self.world.since.get(name)
-        return at is not None and at <= since and name not in self.world.absent
+        joined_at = self.world.since.get(name)
+        return joined_at is not None and joined_at <= since and name not in self.world.absent
 
     def is_outdated(self, name: str, change: BucketChange) -> bool:
         """Return True if a node missed a bucket change, and would serve without catching up."""

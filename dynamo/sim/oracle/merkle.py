@@ -47,17 +47,17 @@ class TreeChecks:
         if now - self._checked_at < AGAIN_S:
             return
         self._checked_at = now
-        touched = self.rings.live.registry.touched
-        rows = dict.fromkeys((*touched, *(row for row, _, _ in self._differing)))
-        before, self._differing = self._differing, {}
-        touched.clear()
-        at_work = {
+        touched_rows = self.rings.live.registry.touched
+        rows = dict.fromkeys((*touched_rows, *(row for row, _, _ in self._differing)))
+        previous_records, self._differing = self._differing, {}
+        touched_rows.clear()
+        merkle_indexes = {
             name: merkle_index
             for name in self.rings.world.present()
             if (merkle_index := self._of(name))
         }
         for row in rows:
-            self._check_row(row, at_work, before)
+            self._check_row(row, merkle_indexes, previous_records)
 
     def _of(self, name: str) -> MerkleIndex | None:
         """Return a node's Merkle index, or None if it is incomplete or the node is impaired."""
@@ -74,26 +74,44 @@ class TreeChecks:
         return node.merkle_index if node.merkle_index.is_complete else None
 
     def _check_row(
-        self, row: bytes, at_work: dict[str, MerkleIndex], before: dict[Pair, tuple[Record, Record]]
+        self,
+        row: bytes,
+        merkle_indexes: dict[str, MerkleIndex],
+        previous_records: dict[Pair, tuple[Record, Record]],
     ) -> None:
         """Compare the records of a row between all pairs of its owners."""
         registry = self.rings.live.registry
-        found = registry.locate(row)
+        location = registry.locate(row)
         owners = [owner for owner in self.rings.owners(row) if owner in registry.mirrors]
-        for one, other in combinations(owners, 2):
-            mine, theirs = (registry.mirrors[o].records.get(row, EMPTY) for o in (one, other))
-            if found is None or (row, one, other) in self._told or mine.has_same_versions(theirs):
+        for first_owner, second_owner in combinations(owners, 2):
+            first_record, second_record = (
+                registry.mirrors[owner].records.get(row, EMPTY)
+                for owner in (first_owner, second_owner)
+            )
+            if (
+                location is None
+                or (row, first_owner, second_owner) in self._told
+                or first_record.has_same_versions(second_record)
+            ):
                 continue
-            damaged = self._is_damaged(one, row) or self._is_damaged(other, row)
-            if damaged or one not in at_work or other not in at_work:
+            is_damaged = self._is_damaged(first_owner, row) or self._is_damaged(second_owner, row)
+            if (
+                is_damaged
+                or first_owner not in merkle_indexes
+                or second_owner not in merkle_indexes
+            ):
                 registry.touched[row] = None  # Retry at the next check.
                 continue
-            pair = (row, one, other)
-            self._differing[pair] = (mine, theirs)
-            was = before.get(pair)
+            pair = (row, first_owner, second_owner)
+            self._differing[pair] = (first_record, second_record)
+            old_records = previous_records.get(pair)
             # A commit replaces the object, so the same objects mean that nothing was written since.
-            if was is not None and was[0] is mine and was[1] is theirs:
-                self._compare(pair, found, at_work)
+            if (
+                old_records is not None
+                and old_records[0] is first_record
+                and old_records[1] is second_record
+            ):
+                self._compare(pair, location, merkle_indexes)
 
     def _is_damaged(self, name: str, row: bytes) -> bool:
         """Return True if a row is corrupt, even undetected or restored from a snapshot.
@@ -103,27 +121,33 @@ class TreeChecks:
         data = self.rings.world.hosts[name].drive.view().get(RECORDS, row) or b""
         return data != b"" and record_rows.decode(RECORDS, row, data).is_corrupt
 
-    def _compare(self, pair: Pair, found: Located, at_work: dict[str, MerkleIndex]) -> None:
+    def _compare(
+        self, pair: Pair, location: Located, merkle_indexes: dict[str, MerkleIndex]
+    ) -> None:
         """Report a violation if two owners' records differ but their Merkle trees match."""
-        row, one, other = pair
-        live = self.rings.live
-        mine, theirs = [_leaf(at_work[name], found) for name in (one, other)]
-        if mine != theirs:
-            live.tally.held("I6")
+        row, first_owner, second_owner = pair
+        live_checks = self.rings.live
+        first_hash, second_hash = [
+            _leaf(merkle_indexes[name], location) for name in (first_owner, second_owner)
+        ]
+        if first_hash != second_hash:
+            live_checks.tally.held("I6")
             return
         self._told.add(pair)
         states = [
-            describe(live.registry.mirrors[name].records.get(row, EMPTY)) for name in pair[1:]
+            describe(live_checks.registry.mirrors[name].records.get(row, EMPTY))
+            for name in pair[1:]
         ]
-        live.broken(
+        live_checks.broken(
             "I6",
-            f"the Merkle trees of {one} and {other} are equal for {live.registry.told(row)}, but "
-            f"{one} has {states[0]} and {other} has {states[1]}",
+            f"the Merkle trees of {first_owner} and {second_owner} are equal for "
+            f"{live_checks.registry.told(row)}, but {first_owner} has {states[0]} and "
+            f"{second_owner} has {states[1]}",
         )
 
 
-def _leaf(merkle_index: MerkleIndex, found: Located) -> int:
+def _leaf(merkle_index: MerkleIndex, location: Located) -> int:
     """Return the hash of the leaf that contains a key."""
-    bucket_id = found.bucket.bucket_id
-    partition, leaf = merkle_index.shape.locate(position(bucket_id, found.file[1].encode()))
+    bucket_id = location.bucket.bucket_id
+    partition, leaf = merkle_index.shape.locate(position(bucket_id, location.file[1].encode()))
     return merkle_index.leaves(merkle_index.copies_of(bucket_id), partition)[leaf]

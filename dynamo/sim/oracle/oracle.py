@@ -36,11 +36,11 @@ from dynamo.sim.world.world import World
 SETTLE_S = 120.0
 """Timeout for convergence."""
 
-STEP_S, SOON_S = 1.0, 0.02
-"""`STEP_S` is the polling interval for convergence, and `SOON_S` the one for node liveness.
+STEP_S = 1.0
+"""Polling interval for convergence."""
 
-`SOON_S` is short so that checks can run after nodes are marked up but before hinted handoff.
-"""
+SOON_S = 0.02
+"""Short, so that checks can run after nodes are marked up but before hinted handoff."""
 
 LIVENESS_TIMEOUT_S = 15.0
 """Timeout for liveness views to converge. If it expires, dependent checks are skipped."""
@@ -127,15 +127,15 @@ class Oracle:
         """Stop tracking a node that is out of the ring, and check that no data is lost with it."""
         self.rings.departed(name)
 
-    def serves(self, text: str) -> None:
+    def serves(self, message: str) -> None:
         """Report that a node serves requests although it is in no ring."""
-        self.live.broken("I16", text)
+        self.live.broken("I16", message)
 
     def lags(self, row: bytes) -> bool:
         """Return True if a row was written during a partition and its replicas still differ."""
-        found = self.registry.locate(row)
-        known = found is not None and found.file[1].startswith(APART_KEYS)
-        return known and bool(self._rest.unequal([row]))
+        location = self.registry.locate(row)
+        is_partition_key = location is not None and location.file[1].startswith(APART_KEYS)
+        return is_partition_key and bool(self._rest.unequal([row]))
 
     def settled(self) -> bool:
         """Return True if the cluster has converged.
@@ -145,7 +145,7 @@ class Oracle:
         registry = self.registry
         if not self._clients.idle():
             return False
-        if any(m.hints or m.rotten for m in registry.mirrors.values()):
+        if any(mirror.hints or mirror.rotten for mirror in registry.mirrors.values()):
             return False
         if not self._nodes.is_whole() or any(
             self._rest.lacking(name) for name in self.live.spoiled if name in registry.mirrors
@@ -188,66 +188,70 @@ class Oracle:
         self._unequal = dict.fromkeys(self._rest.unequal(rows))
         return list(self._unequal)
 
-    def cut_off(self, away: Sequence[str]) -> None:
-        """Check reads on the majority side while the nodes in `away` are partitioned.
+    def cut_off(self, isolated_nodes: Sequence[str]) -> None:
+        """Check reads on the majority side while `isolated_nodes` are partitioned.
 
         No other fault may be active. Advances virtual time.
         """
         if self.rings.why_not_steady():
             return
-        if self.world.run_until(lambda: self._nodes.is_whole(away), POLL_S, LIVENESS_TIMEOUT_S):
-            rows = dict.fromkeys(row for m in self.registry.mirrors.values() for row in m.records)
-            PendingHintChecks(self._rest).reachable(list(rows), away)
+        if self.world.run_until(
+            lambda: self._nodes.is_whole(isolated_nodes), POLL_S, LIVENESS_TIMEOUT_S
+        ):
+            rows = dict.fromkeys(
+                row for mirror in self.registry.mirrors.values() for row in mirror.records
+            )
+            PendingHintChecks(self._rest).reachable(list(rows), isolated_nodes)
 
     def settle(
         self,
-        release: Callable[[], None] = lambda: None,
+        release_disks: Callable[[], None] = lambda: None,
         rot: Callable[[], None] = lambda: None,
     ) -> None:
         """Advance time until the cluster has converged, and run the final checks.
 
-        `release` is called after the checks that need pending hints, to unblock hinted handoff.
+        `release_disks` is called after the checks that need pending hints, to unblock handoff.
         `rot` is called later, to corrupt unread data that the scrub must repair.
         """
-        rest = self._rest
-        repair = RepairChecks(self._rest)
+        idle_checks = self._rest
+        repair_checks = RepairChecks(self._rest)
         if self.checks_read_repair:
             # Hints and anti-entropy would repair the keys before the reads could.
-            repair.pause()
+            repair_checks.pause()
         self.world.run_until(self._nodes.is_whole, SOON_S, LIVENESS_TIMEOUT_S)
         if self._nodes.is_whole() and not self.rings.why_not_steady():
-            returned = PendingHintChecks(rest)
+            hint_checks = PendingHintChecks(idle_checks)
             rows = self._unequal_now()
             # When testing anti-entropy, leave some keys untouched by read repair.
-            returned.readable(rows if self.checks_read_repair else returned.hinted(rows))
-        release()
+            hint_checks.readable(rows if self.checks_read_repair else hint_checks.hinted(rows))
+        release_disks()
         if self.checks_read_repair:
             if self._nodes.is_whole() and not self.rings.why_not_steady():
-                repair.mended(self._unequal_now())
-            repair.resume()
+                repair_checks.mended(self._unequal_now())
+            repair_checks.resume()
         self.world.run_until(self.settled, STEP_S, SETTLE_S)
         self._finish_coding()
-        self.world.run_until(lambda: not rest.is_freeing(), STEP_S, SETTLE_S)
-        rest.apart = self._clock_errors[1] - self._clock_errors[0] + STAMP_S
+        self.world.run_until(lambda: not idle_checks.is_freeing(), STEP_S, SETTLE_S)
+        idle_checks.apart = self._clock_errors[1] - self._clock_errors[0] + STAMP_S
         if not self._nodes.is_whole():
             self.live.broken("I6", "Some nodes are down, or other nodes believe that they are.")
-        why = self.rings.why_not_steady()
-        if why:
-            self.live.broken("I16", f"The ring change does not complete. {why}")
-        rest.converged()
-        ListingChecks(rest).listings(rest.read_all())
-        BucketChecks(rest).last_changes()
+        reason = self.rings.why_not_steady()
+        if reason:
+            self.live.broken("I16", f"The ring change does not complete. {reason}")
+        idle_checks.converged()
+        ListingChecks(idle_checks).listings(idle_checks.read_all())
+        BucketChecks(idle_checks).last_changes()
         if self.settled():
             rot()
             self.world.run_until(self.settled, STEP_S, SETTLE_S)
-            rest.mended()
+            idle_checks.mended()
             self._finish_coding()
-        LinearizabilityChecks(rest).check()
-        VersionChecks(rest).check()
+        LinearizabilityChecks(idle_checks).check()
+        VersionChecks(idle_checks).check()
         if self._clients.readers:
             self.world.run_until(self.settled, STEP_S, SETTLE_S)
-            FeedChecks(rest).check(self._clients.readers)
-        LinearizabilityChecks(rest).check_idempotency()
+            FeedChecks(idle_checks).check(self._clients.readers)
+        LinearizabilityChecks(idle_checks).check_idempotency()
         if not self.world.run_until(lambda: not self._nodes.mistaken(), STEP_S, SETTLE_S):
             # Garbage collection of tombstones and fragments would wait for that member forever.
             self.live.broken("I6", f"At rest, {self._nodes.mistaken()[0]}")
@@ -259,6 +263,9 @@ class Oracle:
         self._nodes.look()
         self._availability.look()
         now = EPOCH_S + self.world.schedule.now - START_S
-        wrong = [host.wall() - now for host in self.world.hosts.values()]
-        self._clock_errors = (min(*wrong, *self._clock_errors), max(*wrong, *self._clock_errors))
+        clock_errors = [host.wall() - now for host in self.world.hosts.values()]
+        self._clock_errors = (
+            min(*clock_errors, *self._clock_errors),
+            max(*clock_errors, *self._clock_errors),
+        )
         self.world.schedule.callLater(POLL_S, self._poll)

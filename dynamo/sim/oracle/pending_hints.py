@@ -39,8 +39,8 @@ class Shown:
     @property
     def told(self) -> str:
         """A description for violation messages."""
-        what = "the listing" if self.newest else "a read"
-        return f"{what} by {self.node} at R={self.r}, which shows {sorted(self.ids)}"
+        source = "the listing" if self.newest else "a read"
+        return f"{source} by {self.node} at R={self.r}, which shows {sorted(self.ids)}"
 
 
 class PendingHintChecks(FinalChecks):
@@ -63,32 +63,36 @@ class PendingHintChecks(FinalChecks):
         files = self._files(rows)
         nodes = self.world.running()
         # Compute this first, since read repair changes records and hints.
-        known = {v.id for p in files for v in self._writes(p) if self._is_known_of(v)}
-        for shown in self._ask(files, nodes):
-            self._check_current(shown, known)
+        expected_ids = {v.id for file in files for v in self._writes(file) if self._is_known_of(v)}
+        for observation in self._ask(files, nodes):
+            self._check_current(observation, expected_ids)
 
-    def _check_current(self, shown: Shown, known_of: set[str]) -> None:
+    def _check_current(self, observation: Shown, expected_ids: set[str]) -> None:
         """Check that a response has all required versions, and no superseded one."""
-        file = shown.file
-        r = shown.r
-        lacking = self._lacking(shown, lambda v: self._quorums_overlap(v, r) or v.id in known_of)
-        if lacking:
-            self._lost(lacking, shown, "as soon as all nodes were back")
+        file = observation.file
+        r = observation.r
+        missing_write = self._lacking(
+            observation, lambda write: self._quorums_overlap(write, r) or write.id in expected_ids
+        )
+        if missing_write:
+            self._lost(missing_write, observation, "as soon as all nodes were back")
         writes = self._writes(file)
-        known = [w for w in writes if w.id in shown.ids or self._quorums_overlap(w, r)]
+        strict_writes = [
+            w for w in writes if w.id in observation.ids or self._quorums_overlap(w, r)
+        ]
         now = self.registry.now() + START_S
-        pair = causality.stale(shown.ids, known, now, self.live.uncovered)
+        pair = causality.stale(observation.ids, strict_writes, now, self.live.uncovered)
         if (
             pair is not None
             and self._quorums_overlap(pair[0], r)
             and not self.rest.forgotten(pair[1])
         ):
-            u, v = pair
+            newer, older = pair
             self.broken(
                 "I3",
-                f"{v.id} of {path(file)} is in {shown.told} as soon as all nodes were back, "
-                f"although {u.id} had replaced it; {self.live.locations(u, v)}; "
-                f"{self.rest.records(file)}",
+                f"{older.id} of {path(file)} is in {observation.told} as soon as all nodes "
+                f"were back, although {newer.id} had replaced it; "
+                f"{self.live.locations(newer, older)}; {self.rest.records(file)}",
             )
 
     def _quorums_overlap(self, write: Write, r: int) -> bool:
@@ -96,56 +100,65 @@ class PendingHintChecks(FinalChecks):
         n, _, w = n_r_w(write.bucket, self.live.members, w=write.w)
         return r + w > n
 
-    def _is_known_of(self, v: Write) -> bool:
+    def _is_known_of(self, write: Write) -> bool:
         """Return True if each owner has the write, or was down and expects hints.
 
         Such an owner counts toward a quorum only once the hint holders have responded. An owner
         that merely timed out is unaware of its hints.
         """
-        if v.ended + IN_FLIGHT_MAX_S > self.world.schedule.now:
+        if write.ended + IN_FLIGHT_MAX_S > self.world.schedule.now:
             return False
-        for dot in sorted(self.registry.dots.get(v.id, ())):
-            have = self.registry.holders(dot)
+        for dot in sorted(self.registry.dots.get(write.id, ())):
+            holders = self.registry.holders(dot)
             owners = self.rest.owners(dot[0])
-            if owners and all(o in have or self.registry.missed(dot, o) for o in owners):
+            if owners and all(
+                owner in holders or self.registry.missed(dot, owner) for owner in owners
+            ):
                 return True
         return False
 
     # During a partition.
 
-    def reachable(self, rows: Sequence[bytes], away: Sequence[str]) -> None:
+    def reachable(self, rows: Sequence[bytes], isolated_nodes: Sequence[str]) -> None:
         """Check that empty responses from fallbacks never hide a reachable owner's version."""
-        few = [row for row in rows if self._few(row, away)]
-        nodes = [node for node in self.world.running() if node not in away]
-        began = self.world.schedule.now
-        for shown in self._ask(self._files(few)[:FILES_MAX], nodes):
-            if shown.r != n_r_w(shown.file[0], self.live.members)[1]:
+        split_rows = [row for row in rows if self._few(row, isolated_nodes)]
+        nodes = [node for node in self.world.running() if node not in isolated_nodes]
+        started_at = self.world.schedule.now
+        for observation in self._ask(self._files(split_rows)[:FILES_MAX], nodes):
+            if observation.r != n_r_w(observation.file[0], self.live.members)[1]:
                 continue
-            lacking = self._lacking(
-                shown, partial(self._is_there, away=away, began=began, r=shown.r)
+            missing_write = self._lacking(
+                observation,
+                partial(self._is_there, away=isolated_nodes, began=started_at, r=observation.r),
             )
-            if lacking:
-                self._lost(lacking, shown, f"while {', '.join(away)} are partitioned")
+            if missing_write:
+                self._lost(
+                    missing_write, observation, f"while {', '.join(isolated_nodes)} are partitioned"
+                )
 
-    def _few(self, row: bytes, away: Sequence[str]) -> bool:
+    def _few(self, row: bytes, isolated_nodes: Sequence[str]) -> bool:
         """Return True if some, but not all, of a row's owners are partitioned away."""
         owners = self.rest.owners(row)
-        return 0 < sum(owner not in away for owner in owners) < len(owners)
+        return 0 < sum(owner not in isolated_nodes for owner in owners) < len(owners)
 
-    def _is_there(self, v: Write, away: Sequence[str], began: float, r: int) -> bool:
-        """Return True if a read that started at the time `began` must return the write `v`.
+    def _is_there(self, write: Write, away: Sequence[str], began: float, r: int) -> bool:
+        """Return True if a read that started at the time `began` must return `write`.
 
         It must if a reachable owner stored the write, and fewer than R reachable owners lacked it.
         """
-        if v.ended + IN_FLIGHT_MAX_S > began:
+        if write.ended + IN_FLIGHT_MAX_S > began:
             return False
         arrivals = self.registry.arrivals
-        spoiled = self.live.spoiled
-        for dot in sorted(self.registry.dots.get(v.id, ())):
+        data_lost_at = self.live.spoiled
+        for dot in sorted(self.registry.dots.get(write.id, ())):
             owners = [(owner,) for owner in self.rest.owners(dot[0]) if owner not in away]
-            lacking = sum(not arrivals.everywhere(dot, one, began, spoiled) for one in owners)
-            since = v.ended + IN_FLIGHT_MAX_S
-            if lacking < r and any(arrivals.everywhere(dot, o, since, spoiled) for o in owners):
+            missing_count = sum(
+                not arrivals.everywhere(dot, owner, began, data_lost_at) for owner in owners
+            )
+            delivered_at = write.ended + IN_FLIGHT_MAX_S
+            if missing_count < r and any(
+                arrivals.everywhere(dot, owner, delivered_at, data_lost_at) for owner in owners
+            ):
                 return True
         return False
 
@@ -155,52 +168,62 @@ class PendingHintChecks(FinalChecks):
         return self.history.at.get(file, [])
 
     def _files(self, rows: Sequence[bytes]) -> list[FileId]:
-        found = [self.registry.locate(row) for row in rows]
-        files = sorted({located.file for located in found if located is not None})
-        return [p for p in files if keeps_siblings(p[0])]
+        locations = [self.registry.locate(row) for row in rows]
+        files = sorted({location.file for location in locations if location is not None})
+        return [file for file in files if keeps_siblings(file[0])]
 
     def _ask(self, files: Sequence[FileId], nodes: Sequence[str]) -> list[Shown]:
         """Read and list the keys through each of the nodes. Requests that fail are left out."""
-        rs = {file: n_r_w(file[0], self.live.members)[1] for file in files}
+        read_quorums = {file: n_r_w(file[0], self.live.members)[1] for file in files}
         listings: list[tuple[str, str, int, dict[str, str]]] = []
 
-        async def list_at(node: str, bucket: str, r: int) -> None:
-            listed = await ListingChecks(self.rest).list_bucket(node, bucket, must=False, r=r)
-            if listed is not None:
-                listings.append((node, bucket, r, listed))
+        async def list_through(node: str, bucket: str, r: int) -> None:
+            etags = await ListingChecks(self.rest).list_bucket(node, bucket, must=False, r=r)
+            if etags is not None:
+                listings.append((node, bucket, r, etags))
 
-        for bucket, r in sorted({(p[0], r) for p, own in rs.items() for r in (own, 1)}):
+        for bucket, r in sorted(
+            {(file[0], r) for file, default_r in read_quorums.items() for r in (default_r, 1)}
+        ):
             for node in nodes:
-                self.world.schedule.spawn(list_at(node, bucket, r))
-        work = [(node, p, r) for p, own in rs.items() for r in {own: 0, 1: 0} for node in nodes]
-        found = [
-            Shown(read.entry, read.file, read.r or 0, read.shown, False)
-            for read in self.rest.reads(work, must=False)
+                self.world.schedule.spawn(list_through(node, bucket, r))
+        jobs = [
+            (node, file, r)
+            for file, default_r in read_quorums.items()
+            for r in {default_r: 0, 1: 0}
+            for node in nodes
         ]
-        for node, bucket, r, listed in listings:
-            for file in [p for p in files if p[0] == bucket]:
-                etag = listed.get(file[1])
+        observations = [
+            Shown(read.entry, read.file, read.r or 0, read.shown, False)
+            for read in self.rest.reads(jobs, must=False)
+        ]
+        for node, bucket, r, etags in listings:
+            for file in [file for file in files if file[0] == bucket]:
+                etag = etags.get(file[1])
                 if etag == "":
                     continue  # Too few owners can read the file now.
                 write = None if etag is None else self.history.by_etag.get(etag)
                 ids = frozenset((write.id,)) if write is not None else frozenset()
-                found.append(Shown(node, file, r, ids, True))
-        return found
+                observations.append(Shown(node, file, r, ids, True))
+        return observations
 
-    def _lacking(self, shown: Shown, due: Callable[[Write], bool]) -> Write | None:
-        """Return a write that satisfies the predicate `due` but is not in the response, or None."""
-        writes = self._writes(shown.file)
-        lost = self.registry.losses.lost_writes
-        owed = [v for v in causality.owed(writes) if v.id not in lost and due(v)]
-        if owed:
+    def _lacking(self, observation: Shown, is_required: Callable[[Write], bool]) -> Write | None:
+        """Return a write that satisfies `is_required` but is not in the response, or None."""
+        writes = self._writes(observation.file)
+        lost_ids = self.registry.losses.lost_writes
+        required_writes = [
+            v for v in causality.owed(writes) if v.id not in lost_ids and is_required(v)
+        ]
+        if required_writes:
             self.held("I1")
-        if shown.newest and shown.ids:
+        if observation.newest and observation.ids:
             return None  # A listing shows one version of the key. Any of them will do.
-        return next((v for v in owed if v.id not in shown.ids), None)
+        return next((v for v in required_writes if v.id not in observation.ids), None)
 
-    def _lost(self, v: Write, shown: Shown, when: str) -> None:
+    def _lost(self, write: Write, observation: Shown, occasion: str) -> None:
         self.broken(
             "I1",
-            f"{v.id} of {path(shown.file)}, acknowledged at {v.ended:.3f} by {v.entry}, is not in "
-            f"{shown.told} {when}; {self.live.locations(v)}; {self.rest.records(shown.file)}",
+            f"{write.id} of {path(observation.file)}, acknowledged at {write.ended:.3f} by "
+            f"{write.entry}, is not in {observation.told} {occasion}; "
+            f"{self.live.locations(write)}; {self.rest.records(observation.file)}",
         )

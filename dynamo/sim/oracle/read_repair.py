@@ -60,14 +60,14 @@ class RepairChecks(FinalChecks):
     def mended(self, rows: Sequence[bytes]) -> None:
         """Read diverged rows, and check that read repair fixes them (I6). Call `pause()` first."""
         nodes = self._nodes()
-        due = [row for row in rows if self._is_due(row)][:KEYS_MAX] if self.paused else []
-        asked = [self._asked(row, nodes[n % len(nodes)]) for n, row in enumerate(due)]
-        if not asked:
+        due_rows = [row for row in rows if self._is_due(row)][:KEYS_MAX] if self.paused else []
+        probes = [self._asked(row, nodes[index % len(nodes)]) for index, row in enumerate(due_rows)]
+        if not probes:
             return
-        answers = self._ask([(of.node, self._request(of)) for of in asked])
+        responses = self._ask([(probe.node, self._request(probe)) for probe in probes])
         self.world.run_for(SOON_S)
-        for of, answer in zip(asked, answers, strict=True):
-            self._judge(of, answer)
+        for probe, response in zip(probes, responses, strict=True):
+            self._judge(probe, response)
 
     # Reads.
 
@@ -77,8 +77,8 @@ class RepairChecks(FinalChecks):
         Excludes owners with a stalled disk, or with a fallback replica that is merged into their
         reply. Also excludes versioned buckets, whose reads are scans without read repair.
         """
-        found = self.registry.locate(row)
-        if found is not None and versioning_of(found.bucket.properties):
+        location = self.registry.locate(row)
+        if location is not None and versioning_of(location.bucket.properties):
             return False
         owners = self.rest.owners(row)
         world = self.world
@@ -87,72 +87,80 @@ class RepairChecks(FinalChecks):
             return False
         if any(world.hosts[owner].drive.stalled for owner in owners):
             return False
-        records = [m.records.get(row, EMPTY) for m in mirrors if m is not None]
+        records = [mirror.records.get(row, EMPTY) for mirror in mirrors if mirror is not None]
         return any(not record.has_same_versions(records[0]) for record in records[1:])
 
     def _asked(self, row: bytes, node: str) -> Asked:
         """Prepare a read, capturing the owners' current records."""
         registry = self.registry
         owners = self.rest.owners(row)
-        known = EMPTY
-        latest = registry.is_latest(row)
+        merged_record = EMPTY
+        is_last_write_wins = registry.is_latest(row)
         for owner in owners:
-            known = known.merge(registry.mirrors[owner].records.get(row, EMPTY), latest=latest)
-        return Asked(row, node, owners, known)
+            merged_record = merged_record.merge(
+                registry.mirrors[owner].records.get(row, EMPTY), latest=is_last_write_wins
+            )
+        return Asked(row, node, owners, merged_record)
 
-    def _request(self, of: Asked) -> bytes:
-        found = self.registry.locate(of.row)
-        assert found is not None
-        return requests.on_object(b"GET", *found.file, {"r": str(len(of.owners))}, [])
+    def _request(self, probe: Asked) -> bytes:
+        location = self.registry.locate(probe.row)
+        assert location is not None
+        return requests.on_object(b"GET", *location.file, {"r": str(len(probe.owners))}, [])
 
-    def _judge(self, of: Asked, answer: Response) -> None:
+    def _judge(self, probe: Asked, response: Response) -> None:
         """Check the replicas after a read, unless an owner timed out or erasure-coded the file."""
         registry = self.registry
-        counted = answer.header(b"x-dynamo-replicas").split(", ")
-        if not set(hosts_of(of.owners)) <= set(counted) or self._was_coded_since(of):
+        responders = response.header(b"x-dynamo-replicas").split(", ")
+        if not set(hosts_of(probe.owners)) <= set(responders) or self._was_coded_since(probe):
             return
-        for owner in of.owners:
-            has = registry.mirrors[owner].records.get(of.row, EMPTY)
-            merged = has.merge(of.known, latest=registry.is_latest(of.row))
-            if covers(has.context, of.known.context) and merged.has_same_versions(has):
+        for owner in probe.owners:
+            record = registry.mirrors[owner].records.get(probe.row, EMPTY)
+            merged_record = record.merge(probe.known, latest=registry.is_latest(probe.row))
+            if covers(record.context, probe.known.context) and merged_record.has_same_versions(
+                record
+            ):
                 self.held("I6")
                 continue
             self.broken(
                 "I6",
-                f"{of.node} read {registry.told(of.row)} from all owners. Together they knew "
-                f"{describe(of.known)}, but {owner} still has {describe(has)}",
+                f"{probe.node} read {registry.told(probe.row)} from all owners. Together they knew "
+                f"{describe(probe.known)}, but {owner} still has {describe(record)}",
             )
 
-    def _was_coded_since(self, of: Asked) -> bool:
-        whole = {(v.actor, v.counter) for v in of.known.versions if not v.coded}
-        records = [self.registry.mirrors[owner].records.get(of.row, EMPTY) for owner in of.owners]
-        return any(v.coded and (v.actor, v.counter) in whole for r in records for v in r.versions)
+    def _was_coded_since(self, probe: Asked) -> bool:
+        uncoded_dots = {(v.actor, v.counter) for v in probe.known.versions if not v.coded}
+        records = [
+            self.registry.mirrors[owner].records.get(probe.row, EMPTY) for owner in probe.owners
+        ]
+        return any(
+            v.coded and (v.actor, v.counter) in uncoded_dots for r in records for v in r.versions
+        )
 
     # Requests.
 
     def _nodes(self) -> list[str]:
         return [name for name in self.world.running() if name in self.world.present()]
 
-    def _refusing(self, word: str) -> list[str]:
+    def _refusing(self, command: str) -> list[str]:
         """Send a command for each task to all nodes. Return the nodes that did not confirm it."""
-        work = [
-            (node, request_bytes(b"POST", f"/v1/background/{task}/{word}".encode(), []))
+        jobs = [
+            (node, request_bytes(b"POST", f"/v1/background/{task}/{command}".encode(), []))
             for node in self._nodes()
             for task in TASKS
         ]
-        answers = zip(work, self._ask(work), strict=True)
-        refusing = [node for (node, _), a in answers if a.status != 200]
-        return list(dict.fromkeys(refusing))
+        responses = zip(jobs, self._ask(jobs), strict=True)
+        failed_nodes = [node for (node, _), response in responses if response.status != 200]
+        return list(dict.fromkeys(failed_nodes))
 
-    def _ask(self, work: Sequence[tuple[str, bytes]]) -> list[Response]:
+    def _ask(self, jobs: Sequence[tuple[str, bytes]]) -> list[Response]:
         """Send requests concurrently and await the responses, retrying once on stale
         connections."""
-        answers: dict[int, Response] = {}
-        left = list(range(len(work)))
+        responses: dict[int, Response] = {}
+        pending_indexes = list(range(len(jobs)))
         for _ in range(2):
-            got = self.world.schedule.wait(
-                gatherResults([self.clients.ask(*work[n]) for n in left])
+            round_responses = self.world.schedule.wait(
+                gatherResults([self.clients.ask(*jobs[index]) for index in pending_indexes])
             )
-            answers.update(zip(left, got, strict=True))
-            left = [number for number in left if answers[number].stale]
-        return list(answers.values())
+            responses.update(zip(pending_indexes, round_responses, strict=True))
+            pending_indexes = [index for index in pending_indexes if responses[index].stale]
+        return list(responses.values())

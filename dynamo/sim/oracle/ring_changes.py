@@ -80,44 +80,44 @@ class RingChecks:
         self._held[drive] = layout
         if not layout.version:
             return
-        known = self._by_version.setdefault((layout.birth, layout.version), layout)
-        births = {birth for birth, _ in self._by_version}
-        if known != layout:
-            self._broken(f"{drive} adopts {layout}, but another drive has adopted {known}")
-        elif len(births) > 1:
+        known_layout = self._by_version.setdefault((layout.birth, layout.version), layout)
+        lineages = {lineage for lineage, _ in self._by_version}
+        if known_layout != layout:
+            self._broken(f"{drive} adopts {layout}, but another drive has adopted {known_layout}")
+        elif len(lineages) > 1:
             self._broken(f"{drive} adopts a layout of a separately bootstrapped cluster: {layout}")
         else:
             self.live.tally.held("I16")
         if layout.order > self.latest.order:
-            before, self.latest = self.latest, layout
+            old_layout, self.latest = self.latest, layout
             waited_s = self.adopted_at - self.latest_at
             self.latest_at = self.adopted_at
             self.world.members = tuple(m.name for m in layout.members)
-            self._changed(before, layout, waited_s)
+            self._changed(old_layout, layout, waited_s)
 
-    def _changed(self, before: Layout, layout: Layout, waited_s: float) -> None:
+    def _changed(self, old_layout: Layout, layout: Layout, waited_s: float) -> None:
         """Check a newly decided layout. `waited_s` is the time since the previous layout."""
         if layout.has_disks or any(disks.listed for disks in self.world.disks.values()):
             ring = self._ring(layout.next_members)
-            for text in (*uneven_shares(ring), *unasked_changes(self.world, before, layout)):
-                self.live.broken("I20", text)
-        if before.stage != "steady":
-            self._look_at(before)
-            self.moving.followed(before, layout, self._unseen, waited_s)
+            for message in (*uneven_shares(ring), *unasked_changes(self.world, old_layout, layout)):
+                self.live.broken("I20", message)
+        if old_layout.stage != "steady":
+            self._look_at(old_layout)
+            self.moving.followed(old_layout, layout, self._unseen, waited_s)
         if layout.stage == "coming":
             # `look` adds the members that are down already.
             self._unseen.clear()
             self._coming_at = self.moving.before = self.world.schedule.now
             self.look()
-        if layout.stage == "going" and before.stage == "coming":
+        if layout.stage == "going" and old_layout.stage == "coming":
             self._handed_over(layout)
-            self._pulled(before)
-            self.moving.check_read_switch(before, {*self._unseen, *self.live.spoiled})
-        for gone in before.names():
-            if not layout.knows(gone) and gone not in self.world.absent:
-                self.departed(gone, is_removed=gone in before.removed)
+            self._pulled(old_layout)
+            self.moving.check_read_switch(old_layout, {*self._unseen, *self.live.spoiled})
+        for member in old_layout.names():
+            if not layout.knows(member) and member not in self.world.absent:
+                self.departed(member, is_removed=member in old_layout.removed)
         self._registry.coded.given_up &= set(layout.removed)
-        if layout.stage == "steady" or not before.version:
+        if layout.stage == "steady" or not old_layout.version:
             # The owners have changed, so every row has to be compared again.
             rows = (row for mirror in self._registry.mirrors.values() for row in mirror.records)
             all_rows = dict.fromkeys(rows)
@@ -135,16 +135,18 @@ class RingChecks:
         # Ignore the views of isolated nodes, which consider all others down.
         views = [view for view in views if _is_seen(view.name, views)]
         for member in layout.names():
-            there = self.world.hosts[member].node is not None
-            if not there or not all(sees(v, member) for v in views if v.name != member):
+            is_running = self.world.hosts[member].node is not None
+            if not is_running or not all(
+                sees(view, member) for view in views if view.name != member
+            ):
                 self._unseen.add(member)
         self._registry.coded.given_up |= self._unseen.intersection(layout.removed)
 
     def rings(self) -> list[Ring]:
         """Return the ring that reads use, and the second ring if there is one."""
-        latest = self.latest
+        layout = self.latest
         return [
-            self._ring(members) for members in (latest.members, latest.second_members) if members
+            self._ring(members) for members in (layout.members, layout.second_members) if members
         ]
 
     def owners(self, row: bytes) -> tuple[str, ...]:
@@ -155,9 +157,11 @@ class RingChecks:
 
     def all_owners(self, row: bytes) -> tuple[str, ...]:
         """Return the owners of a row under all layouts that a node may still use."""
-        held = [self._held[n] for n in self.world.present() if n in self._held]
-        layouts = dict.fromkeys((self.latest, *held))
-        rings = [ring for each in layouts for ring in (each.members, each.second_members) if ring]
+        node_layouts = [self._held[name] for name in self.world.present() if name in self._held]
+        layouts = dict.fromkeys((self.latest, *node_layouts))
+        rings = [
+            ring for layout in layouts for ring in (layout.members, layout.second_members) if ring
+        ]
         return tuple(dict.fromkeys(owner for ring in rings for owner in self.owners_by(ring, row)))
 
     def owners_by(self, members: tuple[RingMember, ...], row: bytes) -> tuple[str, ...]:
@@ -165,18 +169,18 @@ class RingChecks:
         return self._owners(self._ring(members), row)
 
     def _owners(self, ring: Ring, row: bytes) -> tuple[str, ...]:
-        found = self._registry.locate(row)
-        if found is None or self._registry.is_gone(row):
+        location = self._registry.locate(row)
+        if location is None or self._registry.is_gone(row):
             return ()
-        partition = ring.partition(found.bucket.bucket_id, found.file[1].encode())
-        return ring.ranking(partition)[: found.bucket.properties.n or 3]
+        partition = ring.partition(location.bucket.bucket_id, location.file[1].encode())
+        return ring.ranking(partition)[: location.bucket.properties.n or 3]
 
     def _ring(self, members: tuple[RingMember, ...]) -> Ring:
         if members not in self._rings:
             config = self.world.hosts[self.world.names[0]].config
             partitions = config.cluster.partitions
-            copies = config.replication.n
-            self._rings[members] = Ring(members, partitions, copies)
+            replicas = config.replication.n
+            self._rings[members] = Ring(members, partitions, replicas)
         return self._rings[members]
 
     def why_not_steady(self) -> str:
@@ -189,9 +193,9 @@ class RingChecks:
         world = self.world
         if latest.stage != "steady":
             return f"The last layout is {latest}."
-        behind = [n for n in world.present() if self._held.get(n) != latest]
-        if behind:
-            return f"{', '.join(behind)} have not adopted {latest}."
+        lagging_nodes = [name for name in world.present() if self._held.get(name) != latest]
+        if lagging_nodes:
+            return f"{', '.join(lagging_nodes)} have not adopted {latest}."
         hosts = {name: world.hosts[name].config.node for name in world.present() if is_first(name)}
         sizes = {
             member_name(name, disk.index): disk.size
@@ -199,7 +203,7 @@ class RingChecks:
             for disk in world.disks[name].listed
             if disk.state == "stays"
         }
-        wanted = {
+        expected_weights = {
             member: (host.weight, sizes.get(member, 0))
             for name, host in hosts.items()
             for member in world.wanted_of(name)
@@ -207,43 +211,43 @@ class RingChecks:
         weights = {m.name: (m.weight, m.size) for m in latest.members}
         return (
             ""
-            if wanted == weights
-            else f"The weights and sizes are {weights}, but should be {wanted}."
+            if expected_weights == weights
+            else f"The weights and sizes are {weights}, but should be {expected_weights}."
         )
 
     # Data placement.
 
-    def by_all_rings(self, write: Write, holders: Iterable[str], excused: int) -> None:
+    def by_all_rings(self, write: Write, holders: Iterable[str], lost_count: int) -> None:
         """Check that an acknowledged strict-quorum write is on W owners in each ring.
 
         The read ring is always checked, since peers reject writes with a much older layout. The
-        second ring is checked only if all nodes had the latest layout before the write. `excused`
-        is the number of drives that may have lost the write.
+        second ring is checked only if all nodes had the latest layout before the write.
+        `lost_count` is the number of drives that may have lost the write.
         """
         if write.quorum not in (None, "strict") or BUCKETS[write.bucket].quorum != "strict":
             return
         n, r, w = n_r_w(write.bucket, len(self.latest.hosts), w=write.w)
         if self.latest.version and self.latest_at <= write.begun - MARGIN_S and r + w > n:
-            self._have_it(write, set(holders), excused, self.rings()[:1])
+            self._have_it(write, set(holders), lost_count, self.rings()[:1])
         if not self.latest.second_members or self.adopted_at > write.begun - MARGIN_S:
             return
-        nodes = [self.world.hosts[n].node for n in self.world.present()]
+        nodes = [self.world.hosts[name].node for name in self.world.present()]
         if any(node is not None and node.view.layout != self.latest for node in nodes):
             return
-        self._have_it(write, set(holders), excused, self.rings())
+        self._have_it(write, set(holders), lost_count, self.rings())
 
-    def _have_it(self, write: Write, have: set[str], excused: int, rings: list[Ring]) -> None:
+    def _have_it(self, write: Write, holders: set[str], lost_count: int, rings: list[Ring]) -> None:
         """Check that W owners in each of the rings have a write."""
         for _, row in self._registry.rows(write.file):
             for ring in rings:
                 owners = self._owners(ring, row)
                 _, _, w = n_r_w(write.bucket, len(ring.hosts), w=write.w)
-                there = [owner for owner in owners if owner in have]
-                if owners and len(there) + excused < w:
+                holding_owners = [owner for owner in owners if owner in holders]
+                if owners and len(holding_owners) + lost_count < w:
                     self._broken(
                         f"{write.id} of {path(write.file)} was acknowledged by {write.entry} with "
                         f"W={w}. Of its owners {', '.join(owners)} in {self.latest.stage} layout "
-                        f"{self.latest.version}, {', '.join(there) or 'nobody'} has it"
+                        f"{self.latest.version}, {', '.join(holding_owners) or 'nobody'} has it"
                     )
                 elif owners:
                     self.live.tally.held("I16")
@@ -254,83 +258,87 @@ class RingChecks:
         for file, writes in self.live.history.at.items():
             if file[0] in BUCKETS and BUCKETS[file[0]].quorum == "strict":
                 n, r, w = n_r_w(file[0], len(ring.hosts))
-                for v in causality.owed(writes):
-                    if self._counts(v, r, w, n) and not v.replaced:
-                        self._is_with(v, ring, r)
+                for write in causality.owed(writes):
+                    if self._counts(write, r, w, n) and not write.replaced:
+                        self._is_with(write, ring, r)
 
-    def _pulled(self, coming: Layout) -> None:
+    def _pulled(self, pending_layout: Layout) -> None:
         """Check that fully replicated writes have reached all live new owners when reads switch."""
-        now = self._ring(coming.members)
-        then = self._ring(coming.second_members)
-        away = {*self._unseen, *self.live.spoiled}
+        old_ring = self._ring(pending_layout.members)
+        new_ring = self._ring(pending_layout.second_members)
+        down_nodes = {*self._unseen, *self.live.spoiled}
         for file, writes in self.live.history.at.items():
             if not keeps_siblings(file[0]):
                 continue
-            for v in causality.owed(writes):
-                holders = self.live.holders(v) or ()
-                for row in sorted({dot[0] for dot in self._registry.dots.get(v.id, ())}):
-                    owners = self._owners(now, row)
-                    if v.ended > self._coming_at - MARGIN_S or v.replaced or not owners:
+            for write in causality.owed(writes):
+                holders = self.live.holders(write) or ()
+                for row in sorted({dot[0] for dot in self._registry.dots.get(write.id, ())}):
+                    owners = self._owners(old_ring, row)
+                    if write.ended > self._coming_at - MARGIN_S or write.replaced or not owners:
                         continue
                     if not all(owner in holders for owner in owners):
                         continue
-                    if all(owner in away for owner in owners):
+                    if all(owner in down_nodes for owner in owners):
                         continue  # No source was available.
-                    lacking = [o for o in self._owners(then, row) if o not in holders]
-                    if any(owner not in away for owner in lacking):
+                    missing_owners = [o for o in self._owners(new_ring, row) if o not in holders]
+                    if any(owner not in down_nodes for owner in missing_owners):
                         self._broken(
-                            f"reads switch after layout {coming.version}, but {', '.join(lacking)} "
-                            f"lacks {v.id} of {path(file)}, which {', '.join(owners)} have"
+                            f"reads switch after layout {pending_layout.version}, but "
+                            f"{', '.join(missing_owners)} lacks {write.id} of {path(file)}, "
+                            f"which {', '.join(owners)} have"
                         )
                     else:
                         self.live.tally.held("I16")
 
-    def _is_with(self, v: Write, ring: Ring, r: int) -> None:
+    def _is_with(self, write: Write, ring: Ring, r: int) -> None:
         """Check that every set of R owners in `ring` includes a replica of the write."""
         registry = self._registry
-        live = self.live
-        for row in sorted({dot[0] for dot in registry.dots.get(v.id, ())}):
+        live_checks = self.live
+        for row in sorted({dot[0] for dot in registry.dots.get(write.id, ())}):
             owners = self._owners(ring, row)
-            holders = live.holders(v) or ()
-            have = [owner for owner in owners if owner in holders]
-            if not owners or v.id in registry.losses.lost_writes:
+            holders = live_checks.holders(write) or ()
+            holding_owners = [owner for owner in owners if owner in holders]
+            if not owners or write.id in registry.losses.lost_writes:
                 continue
-            if len(have) + r > len(owners):
-                live.tally.held("I16")
+            if len(holding_owners) + r > len(owners):
+                live_checks.tally.held("I16")
                 continue
             self._broken(
-                f"reads switch with layout {self.latest.version}, but too few owners have {v.id} "
-                f"of {path(v.file)}, acknowledged at {v.ended:.3f} by {v.entry}. The owners are "
-                f"{', '.join(owners)}, and {', '.join(have) or 'nobody'} has it"
+                f"reads switch with layout {self.latest.version}, but too few owners have "
+                f"{write.id} of {path(write.file)}, acknowledged at {write.ended:.3f} by "
+                f"{write.entry}. The owners are {', '.join(owners)}, and "
+                f"{', '.join(holding_owners) or 'nobody'} has it"
             )
 
-    def _counts(self, v: Write, r: int, w: int, n: int) -> bool:
+    def _counts(self, write: Write, r: int, w: int, n: int) -> bool:
         """Return True if strict reads in the new ring must find this write."""
-        asked = w if v.w is None else v.w
-        lost = [*self.live.spoiled.values(), *self.live.removed.values()]
+        write_quorum = w if write.w is None else write.w
+        loss_times = [*self.live.spoiled.values(), *self.live.removed.values()]
         return (
-            v.quorum in (None, "strict") and r + asked > n and not any(at >= v.begun for at in lost)
+            write.quorum in (None, "strict")
+            and r + write_quorum > n
+            and not any(lost_at >= write.begun for lost_at in loss_times)
         )
 
     # Nodes that leave.
 
-    def departed(self, gone: str, *, is_removed: bool = False) -> None:
+    def departed(self, member: str, *, is_removed: bool = False) -> None:
         """Stop tracking a node that has left the ring, and check that its data exists elsewhere."""
         registry = self._registry
         world = self.world
-        excused = is_removed and gone in self._unseen
-        world.absent[gone] = None
-        world.since.pop(gone, None)
-        self._held.pop(gone, None)
-        self.live.departed[gone] = world.schedule.now
-        world.trace.add("sim", f"{gone} has left the ring")
-        mirror = registry.mirrors.pop(gone)
-        registry.noted.left(gone)
-        registry.arrivals.forget(gone)
-        registry.coded.departed(gone, mirror, is_excused=excused)
+        is_excused = is_removed and member in self._unseen
+        world.absent[member] = None
+        world.since.pop(member, None)
+        self._held.pop(member, None)
+        self.live.departed[member] = world.schedule.now
+        world.trace.add("sim", f"{member} has left the ring")
+        mirror = registry.mirrors.pop(member)
+        registry.noted.left(member)
+        registry.arrivals.forget(member)
+        registry.coded.departed(member, mirror, is_excused=is_excused)
         rows = dict.fromkeys((*mirror.records, *mirror.held))
-        if excused:
-            self.live.removed[gone] = world.schedule.now
+        if is_excused:
+            self.live.removed[member] = world.schedule.now
             for row in rows:
                 registry.gone_with(row, mirror.known(row))
             return
@@ -347,14 +355,14 @@ class RingChecks:
                 if registry.losses.was_lost(row, {version.actor: version.counter}):
                     continue
                 self._broken(
-                    f"{gone} has left, but {write.id} of {registry.told(row)}, acknowledged at "
+                    f"{member} has left, but {write.id} of {registry.told(row)}, acknowledged at "
                     f"{write.ended:.3f}, is on no other disk"
                 )
                 break
             else:
                 self.live.tally.held("I16")
 
-    def cleared(self, drive: str, row: bytes, old: Record) -> bool:
+    def cleared(self, drive: str, row: bytes, old_record: Record) -> bool:
         """Return True if a node may delete a record that it no longer owns.
 
         According to its own layout, the node must own the key in neither ring, and every owner must
@@ -366,22 +374,24 @@ class RingChecks:
         node = self.world.hosts[drive].node
         if node is not None and node.view.layouts.acked_version < layouts[0].version:
             layouts.append(self._before.get(drive, NONE))
-        return any(self._is_cleared_under(layout, drive, row, old) for layout in layouts)
+        return any(self._is_cleared_under(layout, drive, row, old_record) for layout in layouts)
 
-    def _is_cleared_under(self, layout: Layout, drive: str, row: bytes, old: Record) -> bool:
+    def _is_cleared_under(self, layout: Layout, drive: str, row: bytes, old_record: Record) -> bool:
         if layout.stage == "going" or not layout.version:
             return False
         registry = self._registry
         owners = list(self.owners_by(layout.members, row))
-        pending = self.owners_by(layout.next_members, row)
-        if not owners or drive in (*owners, *pending):
+        pending_owners = self.owners_by(layout.next_members, row)
+        if not owners or drive in (*owners, *pending_owners):
             return False
         if any(layout.role(owner) == "leaving" for owner in owners):
-            owners = [owner for owner in (*owners, *pending) if owner not in layout.removed]
+            owners = [owner for owner in (*owners, *pending_owners) if owner not in layout.removed]
         for owner in owners:
             mirror = registry.mirrors.get(owner)
-            known = mirror.known(row).merge(mirror.seems(row)) if mirror is not None else EMPTY
-            if not covers(known.context, old.context):
+            owner_record = (
+                mirror.known(row).merge(mirror.seems(row)) if mirror is not None else EMPTY
+            )
+            if not covers(owner_record.context, old_record.context):
                 return False
         return True
 
@@ -391,24 +401,24 @@ class RingChecks:
         if not owners:
             return []
         mirrors = self._registry.mirrors
-        return [n for n in mirrors if n not in owners and mirrors[n].records.get(row)]
+        return [name for name in mirrors if name not in owners and mirrors[name].records.get(row)]
 
     def uncleared(self, rows: Iterable[bytes]) -> None:
         """Check that only owners store records after convergence."""
         for row in rows:
-            for stranger in self.strangers(row):
-                record = self._registry.mirrors[stranger].records[row]
+            for holder in self.strangers(row):
+                record = self._registry.mirrors[holder].records[row]
                 self._broken(
-                    f"{stranger} still has {self._registry.told(row)}, {describe(record)}, at "
+                    f"{holder} still has {self._registry.told(row)}, {describe(record)}, at "
                     f"rest, although only {', '.join(self.owners(row))} own it"
                 )
 
-    def _broken(self, text: str) -> None:
-        self.live.broken("I16", text)
+    def _broken(self, message: str) -> None:
+        self.live.broken("I16", message)
 
 
 def _is_seen(name: str, views: Sequence[ClusterView]) -> bool:
     """Return True if at least half of the other hosts believe that a member is up or suspect."""
-    others = [view for view in views if host_of(view.name) != host_of(name)]
-    seeing = {host_of(view.name) for view in others if sees(view, name)}
-    return 2 * len(seeing) >= len({host_of(view.name) for view in others})
+    peer_views = [view for view in views if host_of(view.name) != host_of(name)]
+    witness_hosts = {host_of(view.name) for view in peer_views if sees(view, name)}
+    return 2 * len(witness_hosts) >= len({host_of(view.name) for view in peer_views})

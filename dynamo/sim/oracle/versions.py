@@ -14,14 +14,18 @@ class VersionChecks(FinalChecks):
     def check(self) -> None:
         """List each file's versions, and check that listing and all earlier ones."""
         nodes = self.world.running()
-        keeping = {bucket for bucket, about in EXACT.items() if about.versioning == "Enabled"}
-        for number, file in enumerate(sorted(p for p in self.history.at if p[0] in keeping)):
+        versioned_buckets = {
+            bucket for bucket, settings in EXACT.items() if settings.versioning == "Enabled"
+        }
+        for number, file in enumerate(
+            sorted(file for file in self.history.at if file[0] in versioned_buckets)
+        ):
             node = nodes[number % len(nodes)]
-            last = self.world.schedule.wait(self.clients.list_versions(node, file))
-            if last is None:
+            final_listing = self.world.schedule.wait(self.clients.list_versions(node, file))
+            if final_listing is None:
                 self.broken("I15", f"{node} does not list the versions of {path(file)} at rest")
             else:
-                self._require_stored(last)
+                self._require_stored(final_listing)
             for listing in self.history.version_listings.get(file, ()):
                 self._require_acknowledged(listing)
                 self._require_no_others(listing)
@@ -29,14 +33,16 @@ class VersionChecks(FinalChecks):
     def _require_stored(self, listing: VersionListing) -> None:
         """Check that every version ever stored is listed, including those of unanswered
         attempts."""
-        named = {each.version_id for each in self.history.removals.get(listing.file, ())}
+        removed_ids = {
+            removal.version_id for removal in self.history.removals.get(listing.file, ())
+        }
         for dot in self.registry.versions:
-            found = self.registry.locate(dot[0])
-            if found is None or found.file[0] != listing.file[0]:
+            location = self.registry.locate(dot[0])
+            if location is None or location.file[0] != listing.file[0]:
                 continue
-            key = found.file[1].partition("\0")[0]
-            version_id = version_id_of(found.file[1])
-            if key != listing.file[1] or version_id in (NULL, *named):
+            key = location.file[1].partition("\0")[0]
+            version_id = version_id_of(location.file[1])
+            if key != listing.file[1] or version_id in (NULL, *removed_ids):
                 continue
             if version_id in listing.etags:
                 self.held("I23")
@@ -49,11 +55,11 @@ class VersionChecks(FinalChecks):
     def _require_acknowledged(self, listing: VersionListing) -> None:
         """Check that a listing includes all previously acknowledged, undeleted versions."""
         removals = self.history.removals.get(listing.file, ())
-        excused = {each.etag for each in removals if each.begun < listing.ended}
+        removed_etags = {removal.etag for removal in removals if removal.begun < listing.ended}
         for write in self.history.at[listing.file]:
             if write.outcome != "acked" or write.deletes or write.ended >= listing.begun:
                 continue
-            if write.etag in (*listing.etags.values(), *excused):
+            if write.etag in (*listing.etags.values(), *removed_etags):
                 self.held("I23")
             elif write.id in self.registry.losses.lost_writes:
                 self.live.excused["disk lost"] += 1

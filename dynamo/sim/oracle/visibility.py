@@ -25,31 +25,31 @@ class Visibility:
     _at: dict[Dot, dict[str, float]] = attrs.field(factory=dict)
     """Arrival times in virtual seconds, by dot and node."""
 
-    def note(self, dot: Dot, name: str, now: float) -> None:
-        """Record that the drive `name` has received a version that it did not have."""
-        self._at.setdefault(dot, {})[name] = now
+    def note(self, dot: Dot, node: str, now: float) -> None:
+        """Record that the drive of `node` has received a version that it did not have."""
+        self._at.setdefault(dot, {})[node] = now
 
-    def left(self, dot: Dot, name: str) -> None:
-        """Record that the drive `name` has lost or dropped a version."""
-        self._at.get(dot, {}).pop(name, None)
+    def left(self, dot: Dot, node: str) -> None:
+        """Record that the drive of `node` has lost or dropped a version."""
+        self._at.get(dot, {}).pop(node, None)
 
-    def forget(self, name: str) -> None:
+    def forget(self, node: str) -> None:
         """Discard the arrival times of a drive that has left the cluster."""
-        for at in self._at.values():
-            at.pop(name, None)
+        for arrival_times in self._at.values():
+            arrival_times.pop(node, None)
 
     def everywhere(
-        self, dot: Dot, owners: Sequence[str], since: float, spoiled: Mapping[str, float]
+        self, dot: Dot, owners: Sequence[str], since: float, data_lost_at: Mapping[str, float]
     ) -> bool:
         """Return True if a version must be visible at any read quorum from the time `since`.
 
         All owners must have stored it by then, and one must have lost no data afterwards. The
         others are required to detect their loss and query that owner.
         """
-        at = self._at.get(dot, {})
-        if not owners or any(at.get(owner, since + 1.0) > since for owner in owners):
+        arrival_times = self._at.get(dot, {})
+        if not owners or any(arrival_times.get(owner, since + 1.0) > since for owner in owners):
             return False
-        return any(spoiled.get(owner, -1.0) < at[owner] for owner in owners)
+        return any(data_lost_at.get(owner, -1.0) < arrival_times[owner] for owner in owners)
 
 
 @attrs.define(eq=False)
@@ -79,36 +79,46 @@ class Losses:
     def was_lost(self, row: bytes, context: Context) -> bool:
         """Return True if the only replica of part of this causal context was lost."""
         return any(
-            counter > 0 and counter <= lost.get(actor, 0)
-            for lost in self.lost.get(row, ())
+            counter > 0 and counter <= lost_context.get(actor, 0)
+            for lost_context in self.lost.get(row, ())
             for actor, counter in context.items()
         )
 
     def is_lost(self, dot: Dot) -> bool:
         """Return True if this version may have existed only on a drive that lost it."""
         row, actor, counter = dot
-        return any(counter <= lost.get(actor, 0) for lost in self.lost.get(row, ()))
+        return any(counter <= lost_context.get(actor, 0) for lost_context in self.lost.get(row, ()))
 
     def record_rollback(
-        self, name: str, row: bytes, old: Record, now: Record, purged: Context
+        self, node: str, row: bytes, old_record: Record, new_record: Record, purged_context: Context
     ) -> None:
-        """Record the versions restored by a disk rollback, and exempt those that are `purged`.
+        """Record the versions restored by a disk rollback, and exempt those already purged.
 
         `was_revived` handles tombstone purges that began before the rollback and complete after it.
         """
-        self._revived.setdefault((name, row), set()).update({*dots_of(now)} - {*dots_of(old)})
-        for version in now.versions:
-            if knows(old, version.actor, version.counter):
+        self._revived.setdefault((node, row), set()).update(
+            {*dots_of(new_record)} - {*dots_of(old_record)}
+        )
+        for version in new_record.versions:
+            if knows(old_record, version.actor, version.counter):
                 continue
             write = self.history.by_etag.get(version.etag)
-            others = [m.known(row) for m in self.mirrors.values() if m.known(row) != now]
-            remembered = any(knows(other, version.actor, version.counter) for other in others)
-            if write and not remembered and version.counter <= purged.get(version.actor, 0):
+            peer_records = [
+                m.known(row) for m in self.mirrors.values() if m.known(row) != new_record
+            ]
+            is_remembered = any(
+                knows(record, version.actor, version.counter) for record in peer_records
+            )
+            if (
+                write
+                and not is_remembered
+                and version.counter <= purged_context.get(version.actor, 0)
+            ):
                 self.put_back.add(write.id)
 
-    def was_revived(self, name: str, row: bytes, version: Version) -> bool:
+    def was_revived(self, node: str, row: bytes, version: Version) -> bool:
         """If a disk rollback restored this deleted version, exempt it and return True."""
-        if (version.actor, version.counter) not in self._revived.get((name, row), ()):
+        if (version.actor, version.counter) not in self._revived.get((node, row), ()):
             return False
         write = self.history.by_etag.get(version.etag)
         if write is not None:
@@ -119,33 +129,47 @@ class Losses:
         """Revoke the exemptions, because the rolled-back node has reviewed its records."""
         self.put_back.clear()
 
-    def record_loss(self, row: bytes, old: Record, now: Record) -> None:
+    def record_loss(self, row: bytes, old_record: Record, new_record: Record) -> None:
         """Record the causal history lost when a record regressed, unless another drive stores
         it."""
-        self._record_undone(row, old)
-        gone = {a: c for a, c in old.context.items() if c > now.context.get(a, 0)}
-        if not gone:
+        self._record_undone(row, old_record)
+        lost_context = {
+            actor: counter
+            for actor, counter in old_record.context.items()
+            if counter > new_record.context.get(actor, 0)
+        }
+        if not lost_context:
             return
         for mirror in self.mirrors.values():
-            theirs = mirror.known(row).context
-            gone = {a: c for a, c in gone.items() if c > theirs.get(a, 0)}
-        if gone:
-            self.lost.setdefault(row, []).append(gone)
-        for version in old.versions:
-            held = any(m.holds(row, version.actor, version.counter) for m in self.mirrors.values())
+            peer_context = mirror.known(row).context
+            lost_context = {
+                actor: counter
+                for actor, counter in lost_context.items()
+                if counter > peer_context.get(actor, 0)
+            }
+        if lost_context:
+            self.lost.setdefault(row, []).append(lost_context)
+        for version in old_record.versions:
+            is_stored = any(
+                m.holds(row, version.actor, version.counter) for m in self.mirrors.values()
+            )
             write = self.history.by_etag.get(version.etag)
-            if write is not None and not held:
+            if write is not None and not is_stored:
                 self.lost_writes.add(write.id)
 
-    def _record_undone(self, row: bytes, old: Record) -> None:
-        """Record the versions that only the lost record `old` had superseded.
+    def _record_undone(self, row: bytes, old_record: Record) -> None:
+        """Record the versions that only the lost record `old_record` had superseded.
 
         A delete need not advance the context, so comparing contexts would miss its loss.
         """
-        left = [mirror.known(row) for mirror in self.mirrors.values()]
-        for actor, counter in {dot for record in left for dot in dots_of(record)}:
-            knew = [r for r in (old, *left) if _has_replaced(r, actor, counter)]
-            if knew == [old]:
+        remaining_records = [mirror.known(row) for mirror in self.mirrors.values()]
+        for actor, counter in {dot for record in remaining_records for dot in dots_of(record)}:
+            superseding_records = [
+                record
+                for record in (old_record, *remaining_records)
+                if _has_replaced(record, actor, counter)
+            ]
+            if superseding_records == [old_record]:
                 self.undone.add((row, actor, counter))
 
 
