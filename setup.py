@@ -12,7 +12,7 @@ setup(
     # Another project has the name `dynamo` on PyPI. The package to import is still `dynamo`.
     name="dynamo-node",
     version=run_path("dynamo/__init__.py")["__version__"],
-    description="A leaderless, always-writable object store run by twistd",
+    description="A leaderless, S3-compatible object store run by twistd",
     long_description=Path("README.md").read_text(encoding="utf-8"),
     long_description_content_type="text/markdown",
     license="MIT",

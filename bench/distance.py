@@ -17,7 +17,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rtt", type=float, default=100, help="round-trip time in milliseconds")
     round_trip_s = parser.parse_args().rtt / 1000
-    node_logs.silence()
+    node_logs.silence_logs()
     sites = DistantSites(round_trip_s)
     count = sites.count_round_trips
     put, get = partial(sites.put, 2 * KIB), partial(sites.send, "GET")

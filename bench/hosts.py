@@ -13,8 +13,8 @@ import statistics
 from collections import Counter
 
 from bench.many import share_rings
-from dynamo.kernel.hosts import by_host, host_of, hosts_of
-from dynamo.sim.node_logs import silence
+from dynamo.kernel.hosts import host_of, hosts_of, members_by_host
+from dynamo.sim.node_logs import silence_logs
 from dynamo.sim.shell import Cluster, RequestFailed
 from tests.support.swim_network import SwimNetwork
 
@@ -27,7 +27,7 @@ FILES, REQUESTS = 1000, 100
 def gossip(hosts: int, processes: int) -> None:
     """Print what gossip costs a host at rest, and how soon all members know of a death."""
     net = SwimNetwork(1)
-    members = by_host(net.grow_hosts(hosts, processes))
+    members = members_by_host(net.grow_hosts(hosts, processes))
     net.run(CALM_S)
     net.reset_counts()
     net.run(REST_S)
@@ -95,7 +95,7 @@ def main() -> None:
     parser.add_argument("--processes", type=int, default=16)
     parser.add_argument("--only", choices=("gossip", "files"))
     asked = parser.parse_args()
-    silence()
+    silence_logs()
     if asked.only != "files":
         gossip(asked.hosts, 1)
         gossip(asked.hosts, asked.processes)

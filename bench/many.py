@@ -48,14 +48,14 @@ from dynamo.kernel.storage.row_codec import LAYOUT
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.ops.problems.examiner import why_not_ready
+from dynamo.ops.problems.examiner import not_ready_reason
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
-from dynamo.sim.node_logs import silence
+from dynamo.sim.node_logs import silence_logs
 from dynamo.sim.world.disk import DriveSnapshot
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.sim.world.message_text import CLUSTER
-from dynamo.sim.world.reactor import Reactor, current
+from dynamo.sim.world.reactor import Reactor, current_machine
 from dynamo.sim.world.udp import DatagramPort
 from dynamo.sim.world.world import API_PORT, World
 
@@ -141,7 +141,7 @@ class Many:
         requests, so they are answered in memory and not over the simulated network.
         """
         world = self.world
-        names = world.present()
+        names = world.present_nodes()
         nodes = [world.hosts[name].config.node for name in sorted(names)]
         layout = Layout(
             1, 1, tuple(RingMember(node.name, node.zone, node.weight) for node in nodes)
@@ -160,16 +160,16 @@ class Many:
         for view, me in zip(swims, records, strict=True):
             other = records[0] if me is not records[0] else records[-1]
             origin = MemberId(other.name, other.identity, other.incarnation)
-            current[0] = view.name
+            current_machine[0] = view.name
             view.gossip.receive_state(State(CLUSTER, origin, records), None)
             view._swim._disseminator.rumours.clear()
-        current[0] = ""
+        current_machine[0] = ""
         self.rest(0.1)
         RemoteReplica.hello = asked  # type: ignore[method-assign]
         self.wait(lambda: self._steady(self.members), FOUND_S)
 
     def found(self) -> None:
-        for name in self.world.present():
+        for name in self.world.present_nodes():
             self.world.start(name)
         self.wait(lambda: self._steady(self.members), FOUND_S)
 
@@ -178,7 +178,7 @@ class Many:
         body = b"x" * 200
         self._ask(self._put_bucket())
         for number in range(OBJECTS):
-            self._ask(requests.on_object(b"PUT", "b", f"k{number}", {}, [], body))
+            self._ask(requests.object_request(b"PUT", "b", f"k{number}", {}, [], body))
 
     def join(self) -> None:
         joiner = self.world.names[-1]
@@ -211,7 +211,7 @@ class Many:
                 raise OutOfTime(f"out of CPU {at:.1f} simulated seconds after its begin")
 
     def _steady(self, members: int) -> bool:
-        layouts = [self.world.node(name).view for name in self.world.present()]
+        layouts = [self.world.node(name).view for name in self.world.present_nodes()]
         first = layouts[0].layout
         return (
             first.stage == "steady"
@@ -225,7 +225,7 @@ class Many:
     def _ask(self, request: bytes) -> Response:
         got: list[Any] = []
         place = (self.world.hosts["n1"].machine.ip, API_PORT)
-        self._caller.ask(place, request, seconds=30.0).addCallback(got.append)
+        self._caller.send(place, request, timeout_s=30.0).addCallback(got.append)
         schedule = self.world.schedule
         schedule.run_while(lambda: not got, schedule.now + 40.0)
         answer: Response = got[0]
@@ -299,7 +299,7 @@ def slope(points: list[tuple[int, float]]) -> float:
 
 def measure(members: int, asked: argparse.Namespace) -> Row:
     """Measure one size. If the time runs out, return the results until then."""
-    silence()
+    silence_logs()
     rings = share_rings()
     gc.collect()
     before, row = memory(), Row()
@@ -325,7 +325,7 @@ def run(many: Many, before: float, row: Row) -> None:
         meter.reset()
         act()
         print(meter.line(what, members), flush=True)
-    why = why_not_ready(many.world.node("n1").view, many.world.node("n1").defaults)
+    why = not_ready_reason(many.world.node("n1").view, many.world.node("n1").defaults)
     assert not why, why
     many.rest(CALM_S)
     meter.reset()

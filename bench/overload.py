@@ -78,7 +78,7 @@ def balanced_store(cluster: Cluster) -> Iterator[Store]:
         Upstream(node.name, f"127.0.0.1:{node.port}", f"127.0.0.1:{s3_port}")
         for node, s3_port in zip(cluster.nodes, cluster.s3_ports, strict=True)
     ]
-    text = haproxy.render(Upstreams(nodes, "bench" if first.tls else ""))
+    text = haproxy.render_config(Upstreams(nodes, "bench" if first.tls else ""))
     text = re.sub(r"(?m)^ +(user|group|log|option httplog)\b.*", "", text)
     text = re.sub(r"tune.bufsize \d+", "nbthread 1", text)
     text = text.replace(":8080\n", f":{free_port()}\n").replace(CA_FILE, "cert.pem")

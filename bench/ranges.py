@@ -21,7 +21,7 @@ from bench.harness.stores import Store, running_store
 from dynamo.kernel.storage.disk.chunks import FileChunks
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from tests.support.disk import build_records, now
 
 SMALL, RANGE = 256 * MIB, 16 * KIB
@@ -32,7 +32,7 @@ FILES = {"256MiB": 1, "20GiB": 80}
 def add_long_file(data_dir: Path) -> None:
     """Store the larger file in the data directory of a stopped node."""
     engine, (short, long) = LmdbEngine(data_dir / "store"), FILES
-    records = build_records(engine, FileChunks(data_dir / "chunks", run_here))
+    records = build_records(engine, FileChunks(data_dir / "chunks", run_inline))
     row = next(row for row in engine.view().keys("records", b"") if row.endswith(short.encode()))
     record, times = records.read(row[:BASE_BYTES], short.encode()), FILES[long]
     version = replace(

@@ -10,7 +10,7 @@ An error that only one part or feature raises is defined there, as a subclass of
 Each class has its own code and status, so no table lists them. `str(error)` is the error message.
 
 `dynamo.kernel.wire.error_codec` names the few errors that a node can act on when a peer sends them.
-Any other arrives as `PeerBroke`.
+Any other arrives as `PeerProtocolError`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class DynamoError(Exception):
 
 
 @contextmanager
-def rejecting(unless: Callable[[], bool] = lambda: False) -> Iterator[None]:
+def marking_rejections(unless: Callable[[], bool] = lambda: False) -> Iterator[None]:
     """Mark errors as rejections, `unless` the request has begun to make its change."""
     try:
         yield
@@ -169,7 +169,7 @@ class PreconditionFailed(CallersFault):
     http_status = 412
 
 
-class Replaced(CallersFault):
+class ResultReplaced(CallersFault):
     """A retried request had already succeeded, and its result has since been overwritten."""
 
     code = "replaced"
@@ -190,7 +190,7 @@ class NoSuchMember(CallersFault):
         super().__init__(f"The ring has no member named {member!r}.")
 
 
-class Refused(CallersFault):
+class OperationRefused(CallersFault):
     """An operation, such as a ring change, that conflicts with the cluster's current state."""
 
     http_status = 409
@@ -224,7 +224,7 @@ class TooManyVersions(CallersFault):
         )
 
 
-class NotOffered(CallersFault):
+class UnsupportedFeature(CallersFault):
     """A valid request for an unsupported feature."""
 
     code = "not_implemented"
@@ -249,9 +249,9 @@ class QuorumNotMet(Unavailable):
         replicas = "1 replica" if needed == 1 else f"{needed} replicas"
         super().__init__(f"The {operation} needs {replicas}, but {shortfall}{suffix}.")
         self.operation = operation
-        self.answered = responded
+        self.responded = responded
         self.needed = needed
-        self.why = reason
+        self.reason = reason
 
 
 class Overloaded(Unavailable):
@@ -298,13 +298,13 @@ class PeerUnreachable(PeerFault):
         self.sent = sent
 
 
-class PeerBroke(PeerFault):
+class PeerProtocolError(PeerFault):
     """A peer's response violates the protocol."""
 
     code = "peer_broke_protocol"
 
 
-class PeerRefused(PeerBroke):
+class PeerRefused(PeerProtocolError):
     """A peer rejected an operation as unknown or too large. Retrying does not help."""
 
     code = "peer_refused"

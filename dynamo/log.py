@@ -47,7 +47,7 @@ ROTATE_BYTES = 10_000_000
 ROTATED_FILES_MAX = 9
 """The number of rotated files kept."""
 
-_fault = _relay_fault = ""
+_last_error = _relay_error = ""
 _is_private = False
 
 
@@ -61,13 +61,13 @@ def is_private() -> bool:
 
 def write_error() -> str:
     """Return why the last line could not be written, or "" if it was written."""
-    return _fault or _relay_fault
+    return _last_error or _relay_error
 
 
 def record_relay_error(reason: str) -> None:
     """Record the write error of the supervisor that relays this log. "" clears it."""
-    global _relay_fault
-    _relay_fault = reason
+    global _relay_error
+    _relay_error = reason
 
 
 class LogOutput(io.TextIOBase):
@@ -75,51 +75,54 @@ class LogOutput(io.TextIOBase):
 
     def __init__(self, fd: int) -> None:
         super().__init__()
-        self._handle = fd
-        self._missing = 0
-        self._lock = threading.RLock()  # `write` holds it while `_prepare` calls `reopen`.
+        self._fd = fd
+        self._dropped_lines = 0
+        self._lock = threading.RLock()  # `write` holds it while `_prepare_write` calls `reopen`.
 
     def write(self, text: str) -> int:
         """Write a line. On failure, drop and count it."""
-        global _fault
+        global _last_error
         data = text.encode("utf-8", "backslashreplace")
         with self._lock:
             try:
-                self._prepare(len(data))
-                if self._missing:
-                    self._put(b"(%d lines are missing here: %s)\n" % (self._missing, _why()))
-                    self._missing = 0
-                self._put(data)
-                _fault = ""
+                self._prepare_write(len(data))
+                if self._dropped_lines:
+                    self._write_all(
+                        b"(%d lines are missing here: %s)\n"
+                        % (self._dropped_lines, _encode_last_error())
+                    )
+                    self._dropped_lines = 0
+                self._write_all(data)
+                _last_error = ""
             except OSError as error:
-                self._missing += 1
-                _fault = error.strerror or type(error).__name__
-                self._failed(error)
+                self._dropped_lines += 1
+                _last_error = error.strerror or type(error).__name__
+                self._handle_write_error(error)
         return len(text)
 
     def is_private(self) -> bool:
         """Return True for a terminal, and for a file that only this user can read."""
-        file_stat = os.fstat(self._handle)
+        file_stat = os.fstat(self._fd)
         is_owner_only = file_stat.st_uid == os.geteuid() and not file_stat.st_mode & (
             stat.S_IRGRP | stat.S_IROTH
         )
-        return os.isatty(self._handle) or (stat.S_ISREG(file_stat.st_mode) and is_owner_only)
+        return os.isatty(self._fd) or (stat.S_ISREG(file_stat.st_mode) and is_owner_only)
 
-    def _prepare(self, size: int) -> None:
+    def _prepare_write(self, size: int) -> None:
         """Called before writing `size` bytes. Subclasses may rotate the file here."""
 
-    def _failed(self, error: OSError) -> None:
+    def _handle_write_error(self, error: OSError) -> None:
         if error.errno in (errno.EPIPE, errno.EIO):
             # The pipe or terminal is permanently closed. Redirect to /dev/null, so that later
             # writes and Python's flush at exit succeed.
             null_fd = os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC)
-            os.dup2(null_fd, self._handle)
+            os.dup2(null_fd, self._fd)
             os.close(null_fd)
 
-    def _put(self, data: bytes) -> None:
+    def _write_all(self, data: bytes) -> None:
         unwritten = memoryview(data)
         while unwritten:
-            unwritten = unwritten[os.write(self._handle, unwritten) :]
+            unwritten = unwritten[os.write(self._fd, unwritten) :]
 
 
 class LogPipe(LogOutput):
@@ -149,20 +152,20 @@ class LogFile(LogOutput):
         """Open the path again, for a log rotator that has moved the file."""
         with self._lock:
             fd = self._open()
-            os.close(self._handle)
-            self._handle = fd
+            os.close(self._fd)
+            self._fd = fd
 
     def rotate(self) -> None:
         """Rename the file to `path.1`, unless it was already moved, and open a new one."""
         with self._lock:
             # The processes of a host share the audit log. Closing the file ends this lock.
             try:
-                fcntl.flock(self._handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 return  # Another process is rotating the file.
             except OSError:
                 pass  # This file system has no locks.
-            if self._is_ours() and os.fstat(self._handle).st_size:
+            if self._is_at_path() and os.fstat(self._fd).st_size:
                 for number in range(ROTATED_FILES_MAX - 1, 0, -1):
                     with suppress(FileNotFoundError):
                         os.replace(f"{self.path}.{number}", f"{self.path}.{number + 1}")
@@ -171,22 +174,22 @@ class LogFile(LogOutput):
 
     def close(self) -> None:
         if not self.closed:
-            os.close(self._handle)
+            os.close(self._fd)
         super().close()
 
-    def _prepare(self, size: int) -> None:
-        if not self._is_ours():
+    def _prepare_write(self, size: int) -> None:
+        if not self._is_at_path():
             self.reopen()
-        elif os.fstat(self._handle).st_size + size > ROTATE_BYTES:
+        elif os.fstat(self._fd).st_size + size > ROTATE_BYTES:
             self.rotate()
 
-    def _failed(self, error: OSError) -> None:
+    def _handle_write_error(self, error: OSError) -> None:
         """Keep the file open, because the next write may succeed."""
 
-    def _is_ours(self) -> bool:
+    def _is_at_path(self) -> bool:
         """Return whether the open file is still the one at `path`."""
         try:
-            return os.path.samestat(os.stat(self.path), os.fstat(self._handle))
+            return os.path.samestat(os.stat(self.path), os.fstat(self._fd))
         except FileNotFoundError:
             return False
 
@@ -195,8 +198,8 @@ class LogFile(LogOutput):
         return os.open(self.path, flags, 0o600)
 
 
-def _why() -> bytes:
-    return _fault.encode("utf-8", "replace")
+def _encode_last_error() -> bytes:
+    return _last_error.encode("utf-8", "replace")
 
 
 txaio.use_twisted()
@@ -213,26 +216,26 @@ class FaultLog:
 
     def __init__(self, logger: Any, log_format: str) -> None:
         self._logger = logger
-        self._text = log_format
-        self.why = ""
+        self._log_format = log_format
+        self.last_error = ""
         """The error of the last attempt, or "" if it succeeded."""
 
-    def failed(self, failure: Failure) -> None:
+    def record_failure(self, failure: Failure) -> None:
         reason = failure.getErrorMessage()
-        if reason != self.why:
-            self._logger.error(self._text, why=reason)
-        self.why = reason
+        if reason != self.last_error:
+            self._logger.error(self._log_format, why=reason)
+        self.last_error = reason
 
-    def succeeded(self) -> None:
-        self.why = ""
+    def record_success(self) -> None:
+        self.last_error = ""
 
 
 Format = Literal["text", "json"]
 
-_PER_REQUEST = ("twisted.python.log", "twisted.web.client", "twisted.web.http")
+_PER_REQUEST_NAMESPACES = ("twisted.python.log", "twisted.web.client", "twisted.web.http")
 """Namespaces in which Twisted logs a line for each request or connection."""
 
-_OF_TWISTED = re.compile(
+_ROUTINE_MESSAGE = re.compile(
     r"reactor class: |\S+ starting on \S+$|\(\S+ Port \S+ Closed\)$"
     r"|Main loop terminated|Server Shut Down"
 )
@@ -270,22 +273,22 @@ def observer(out: IO[Any] | TextIOBase, format: Format, level: str) -> ILogObser
     min_level = LogLevel.debug if level == "trace" else LogLevel.lookupByName(level)
     predicate = LogLevelFilterPredicate(defaultLogLevel=min_level)
     if min_level == LogLevel.info:
-        for namespace in _PER_REQUEST:
+        for namespace in _PER_REQUEST_NAMESPACES:
             predicate.setLogLevelForNamespace(namespace, LogLevel.warn)
     format_event = as_json if format == "json" else as_text
     predicates: list[Any] = [predicate]
     if min_level >= LogLevel.info:
-        predicates.append(_without_routine)
+        predicates.append(_filter_routine)
     return cast(
         ILogObserver,
         FilteringLogObserver(FileLogObserver(cast(IO[Any], out), format_event), predicates),
     )
 
 
-def _without_routine(event: LogEvent) -> Any:
+def _filter_routine(event: LogEvent) -> Any:
     """Filter out Twisted's routine startup and shutdown messages."""
     is_from_twisted = str(event.get("log_namespace", "")).startswith(("log_legacy", "twisted."))
-    if is_from_twisted and not event.get("isError") and _OF_TWISTED.match(formatEvent(event)):
+    if is_from_twisted and not event.get("isError") and _ROUTINE_MESSAGE.match(formatEvent(event)):
         return PredicateResult.no
     return PredicateResult.maybe
 
@@ -307,8 +310,11 @@ def open_stdout() -> LogOutput:
 
 def as_text(event: LogEvent) -> str:
     """Return one event as a line of text. Commands and a traceback follow on indented lines."""
-    line = f"{_time(event)} {_level(event):<8} {_message(event).translate(_ESCAPES)}\n"
-    rows = (*event.get("commands", ()), *_traceback(event).splitlines())
+    line = (
+        f"{_format_time(event)} {_format_level(event):<8} "
+        f"{_format_message(event).translate(_ESCAPES)}\n"
+    )
+    rows = (*event.get("commands", ()), *_format_traceback(event).splitlines())
     continuation = "".join(f"    {row.translate(_ESCAPES)}\n" for row in rows)
     return (line + continuation).encode("utf-8", "backslashreplace").decode("utf-8")
 
@@ -316,35 +322,35 @@ def as_text(event: LogEvent) -> str:
 def as_json(event: LogEvent) -> str:
     """Return one event as a JSON object on a line. `fields` has the values it was logged with."""
     record: dict[str, Any] = {
-        "time": _time(event),
-        "level": _level(event),
+        "time": _format_time(event),
+        "level": _format_level(event),
         "logger": str(event.get("log_namespace", "")),
-        "message": _message(event),
+        "message": _format_message(event),
     }
     fields = {
         key: value
         for key, value in sorted(event.items())
-        if not key.startswith("log_") and key not in _LEGACY_KEYS and _is_plain(value)
+        if not key.startswith("log_") and key not in _LEGACY_KEYS and _is_json_scalar(value)
     }
     if fields:
         record["fields"] = fields
     if commands := event.get("commands"):
         record["commands"] = list(commands)
-    if trace := _traceback(event):
+    if trace := _format_traceback(event):
         record["traceback"] = trace
     return json.dumps(record) + "\n"
 
 
-def _time(event: LogEvent) -> str:
+def _format_time(event: LogEvent) -> str:
     moment = datetime.fromtimestamp(event.get("log_time", 0.0), UTC)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def _level(event: LogEvent) -> str:
+def _format_level(event: LogEvent) -> str:
     return str(event.get("log_level", LogLevel.info).name)
 
 
-def _message(event: LogEvent) -> str:
+def _format_message(event: LogEvent) -> str:
     message = formatEvent(event)
     if "log_failure" in event and not message:
         failure = event["log_failure"]
@@ -352,7 +358,7 @@ def _message(event: LogEvent) -> str:
     return message
 
 
-def _traceback(event: LogEvent) -> str:
+def _format_traceback(event: LogEvent) -> str:
     failure = event.get("log_failure")
     if failure is None:
         return ""
@@ -362,7 +368,7 @@ def _traceback(event: LogEvent) -> str:
         return "(the traceback cannot be shown)"
 
 
-def _is_plain(value: object) -> bool:
+def _is_json_scalar(value: object) -> bool:
     if isinstance(value, float):
         return math.isfinite(value)
     return value is None or isinstance(value, str | int)

@@ -30,24 +30,24 @@ from twisted.python.components import Componentized
 from dynamo import log
 from dynamo.config import Config, ConfigError, load, restart_request
 from dynamo.config.cluster_name import adopt_name
-from dynamo.config.environment import locate, variable_of
-from dynamo.config.first_start import prepare
+from dynamo.config.environment import locate_error, variable_of
+from dynamo.config.first_start import prepare_secrets
 from dynamo.config.machine_check import check_twistd_paths, check_usable
 from dynamo.config.yaml_file import NO_FILE
 from dynamo.errors import DynamoError
 from dynamo.features.disks.folders import LIST
-from dynamo.features.multicore.directories import find_used
-from dynamo.kernel.storage.disk.files import remedy
+from dynamo.features.multicore.directories import find_used_indexes
+from dynamo.kernel.storage.disk.files import suggest_remedy
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.process.real_node import (
     NODE_CLOCK,
-    collect_rarely,
     freeze_objects,
     make_real_node,
+    reduce_gc_frequency,
     run_in_pool,
     use_monotonic_time,
 )
-from dynamo.process.restart import RESTART_S, Restarter, end_on_signals_as_init, twistd_command
+from dynamo.process.restart import RESTART_S, Restarter, install_pid1_handlers, twistd_command
 from dynamo.process.service_manager import ServiceManager
 from dynamo.process.signals import install_signal_handlers
 from dynamo.runtime import stalls
@@ -137,7 +137,7 @@ class NodeService(MultiService):
         self._restarter = restarter
         self._stopping: Deferred[Any] | None = None
         self._twistd = twistd
-        self._heed = install_handlers
+        self._install_handlers = install_handlers
         self._observer = observer
         node.setServiceParent(self)
 
@@ -147,20 +147,20 @@ class NodeService(MultiService):
         super().setServiceParent(parent)
 
     def startService(self) -> None:
-        self._heed()
+        self._install_handlers()
         self._restarter.handle_fatal_signals()
         stalls.watch.start(NODE_CLOCK)
         try:
             super().startService()
         except SystemExit as error:
-            _tell_starter(self._twistd, str(error))
+            _report_startup_failure(self._twistd, str(error))
             # The node has already logged the reason, so exit without a message.
             raise SystemExit(1) from None
         self._manager.start()
         freeze_objects()
 
     def stopService(self) -> Any:
-        self._restarter.is_wanted = False
+        self._restarter.should_restart = False
         self._manager.stop()
         # During a restart the node is already stopping, and `restart` ends the process.
         return super().stopService() if self._stopping is None else Deferred()
@@ -168,7 +168,7 @@ class NodeService(MultiService):
     def restart(self, clock: Any, reason: str) -> None:
         """Restart the node because its store is corrupt."""
         restart_process = partial(self._restarter.restart, f"The store is damaged: {reason}.")
-        self._stop_and(restart_process, clock, RESTART_S)
+        self._stop_and_restart(restart_process, clock, RESTART_S)
 
     def watch_restart_requests(self, reactor: Any, config: Config, stop_s: float) -> None:
         """Restart the node when `dynamo expand` requests it, allowing `stop_s` for shutdown."""
@@ -179,18 +179,18 @@ class NodeService(MultiService):
 
         def on_request() -> None:
             log.make_logger().info("This node is restarting with its new configuration.")
-            self._stop_and(restart_process, reactor, stop_s)
+            self._stop_and_restart(restart_process, reactor, stop_s)
 
         def watch() -> None:
             while not restart_request.take_restart_request(config.node.data_dir):
-                time.sleep(restart_request.LOOK_S)
+                time.sleep(restart_request.POLL_INTERVAL_S)
             reactor.callFromThread(on_request)
 
         # Polling in a thread neither wakes the reactor nor blocks it on the disk.
         thread = threading.Thread(target=watch, name="restart", daemon=True)
-        reactor.callLater(restart_request.LOOK_S, thread.start)
+        reactor.callLater(restart_request.POLL_INTERVAL_S, thread.start)
 
-    def _stop_and(
+    def _stop_and_restart(
         self, restart_process: Callable[[], object], clock: Any, timeout_s: float
     ) -> None:
         """Stop the node and call `restart_process`, after `timeout_s` at the latest."""
@@ -204,36 +204,38 @@ class NodeService(MultiService):
 class HostService(NodeService):
     """The service of a node with several processes. It contains their supervisor."""
 
-    _starter: int | None = None
+    _status_pipe: int | None = None
     """twistd's status pipe to the parent command, until the startup result is sent."""
 
     def startService(self) -> None:
         # Take over the pipe, or twistd would report success before the processes have started.
-        self._starter = self._twistd.pop("statusPipe", None)
-        self._heed()
+        self._status_pipe = self._twistd.pop("statusPipe", None)
+        self._install_handlers()
         MultiService.startService(self)
 
     def started(self) -> None:
         """Tell the command and the service manager that all processes have started."""
         self._manager.start()
-        status_pipe, self._starter = self._starter, None
+        status_pipe, self._status_pipe = self._status_pipe, None
         if status_pipe is not None:
             with suppress(OSError), open(status_pipe, "wb") as pipe:
                 pipe.write(b"0")
 
     def stopService(self) -> Any:
-        status_pipe, self._starter = self._starter, None
-        _tell_starter({"statusPipe": status_pipe}, "The node was stopped during its start.")
+        status_pipe, self._status_pipe = self._status_pipe, None
+        _report_startup_failure(
+            {"statusPipe": status_pipe}, "The node was stopped during its start."
+        )
         return super().stopService()
 
     def refuse(self, reactor: Any, reason: str) -> None:
         """Stop the processes and end with status 1, because one of them cannot start."""
         log.make_logger().critical("{why}", why=reason)
-        status_pipe, self._starter = self._starter, None
+        status_pipe, self._status_pipe = self._status_pipe, None
 
         def exit_with_failure() -> None:
             _remove_pid_file(self._twistd)
-            _tell_starter({"statusPipe": status_pipe}, reason)
+            _report_startup_failure({"statusPipe": status_pipe}, reason)
             os._exit(1)
 
         reactor.addSystemEventTrigger("after", "shutdown", exit_with_failure)
@@ -242,15 +244,17 @@ class HostService(NodeService):
 
 def makeService(options: Options) -> IService:
     """Return the service for the file `options["conf"]`. twistd calls this and then starts it."""
-    end_on_signals_as_init()
-    collect_rarely()
+    install_pid1_handlers()
+    reduce_gc_frequency()
     path = options["conf"]
     twistd = getattr(options, "parent", None) or {}
     try:
         check_twistd_paths(twistd)
         config = load(path, host_name=socket.gethostname(), environ=os.environ)
         # After `node.processes` is lowered to 1, the extra members must still hand off their data.
-        has_extra_members = os.environ.pop(SUPERVISED, "") or find_used(config.node.data_dir)
+        has_extra_members = os.environ.pop(SUPERVISED, "") or find_used_indexes(
+            config.node.data_dir
+        )
         has_disks = config.node.disks or exists(config.node.data_dir / LIST)
         is_host = config.node.processes > 1 or has_extra_members or has_disks
         config = _check_ports(config, path, PORTS_FREE_S if is_host else 0.0)
@@ -263,7 +267,7 @@ def makeService(options: Options) -> IService:
         _announce_daemon(config, twistd)
         return service
     except ConfigError as error:
-        raise SystemExit(str(locate(error, path, os.environ))) from None
+        raise SystemExit(str(locate_error(error, path, os.environ))) from None
     except DynamoError as error:
         message = str(error)
         raise SystemExit(message if message.startswith(path) else f"{path}: {message}") from None
@@ -271,7 +275,7 @@ def makeService(options: Options) -> IService:
         if error.filename is None:
             raise
         problem = f"{error.filename} cannot be used ({error.strerror})"
-        raise SystemExit(f"{path}: {problem}; {remedy(error.errno)}") from None
+        raise SystemExit(f"{path}: {problem}; {suggest_remedy(error.errno)}") from None
 
 
 def _announce_daemon(config: Config, twistd: Mapping[str, Any]) -> None:
@@ -320,15 +324,15 @@ def _make_node(config: Config, twistd: dict[str, Any], reactor: Any) -> NodeServ
 
     node = make_real_node(config, reactor, on_damage)
     node.on_left = partial(_stop_soon, reactor)
-    observer, reopen = _observer(config, twistd, reactor)
+    observer, reopen = _make_log_observer(config, twistd, reactor)
     stop_s = config.limits.shutdown_delay + config.limits.shutdown_grace + RESTART_S
 
     def watch_restart_requests() -> None:
         service.watch_restart_requests(reactor, config, stop_s)
         reactor.callLater(0, _watch_extra_members, node)
 
-    install_handlers = partial(_heed, reactor, reopen, watch_restart_requests)
-    manager = _manager(lambda: node.self_check.why_not_ready(), reactor)
+    install_handlers = partial(_install_handlers, reactor, reopen, watch_restart_requests)
+    manager = _make_service_manager(lambda: node.self_check.readiness_problem(), reactor)
     restarter = Restarter(twistd_command(twistd), NODE_CLOCK, prepare_restart)
     service: NodeService = NodeService(node, observer, install_handlers, twistd, manager, restarter)
     return service
@@ -374,15 +378,20 @@ def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostServ
     in_thread = run_in_pool(reactor)
     roster = Roster(config)
     config = replace(config, doubts=(*config.doubts, *disks.warnings))
-    if disks.listed is not None:
-        roster = DiskRoster(config, disks.listed, disks.seen, reactor, in_thread)
-    supervisor = HostSupervisor(prepare(config, os.urandom), roster, reactor, relay, in_thread)
-    observer, reopen = _observer(config, twistd, reactor)
+    if disks.disk_list is not None:
+        roster = DiskRoster(config, disks.disk_list, disks.probes, reactor, in_thread)
+    supervisor = HostSupervisor(
+        prepare_secrets(config, os.urandom), roster, reactor, relay, in_thread
+    )
+    observer, reopen = _make_log_observer(config, twistd, reactor)
     stop_s = config.limits.shutdown_delay + config.limits.shutdown_grace + STOP_S + RESTART_S
     install_handlers = partial(
-        _heed, reactor, reopen, lambda: service.watch_restart_requests(reactor, config, stop_s)
+        _install_handlers,
+        reactor,
+        reopen,
+        lambda: service.watch_restart_requests(reactor, config, stop_s),
     )
-    manager = _manager(supervisor.why_not_ready, reactor)
+    manager = _make_service_manager(supervisor.readiness_problem, reactor)
     restarter = Restarter(twistd_command(twistd), NODE_CLOCK, lambda: None)
     service: HostService
     service = HostService(supervisor, observer, install_handlers, twistd, manager, restarter)
@@ -398,11 +407,13 @@ def _stop_soon(reactor: Any) -> None:
     reactor.callLater(0, lambda: reactor.stop())
 
 
-def _manager(find_readiness_problem: Callable[[], Problem | None], reactor: Any) -> ServiceManager:
+def _make_service_manager(
+    find_readiness_problem: Callable[[], Problem | None], reactor: Any
+) -> ServiceManager:
     return ServiceManager(os.environ.get("NOTIFY_SOCKET", ""), find_readiness_problem, reactor)
 
 
-def _heed(
+def _install_handlers(
     reactor: Any, reopen: Callable[[], None], watch_restart_requests: Callable[[], None]
 ) -> None:
     install_signal_handlers(reactor, reopen)
@@ -417,7 +428,7 @@ def _remove_pid_file(twistd: Mapping[str, Any]) -> None:
             os.unlink(twistd["pidfile"])
 
 
-def _tell_starter(twistd: Mapping[str, Any], reason: str) -> None:
+def _report_startup_failure(twistd: Mapping[str, Any], reason: str) -> None:
     """Report a startup failure to the command that launched this daemon.
 
     twistd does not do so for `SystemExit`, and the command would wait forever.
@@ -429,7 +440,7 @@ def _tell_starter(twistd: Mapping[str, Any], reason: str) -> None:
         os.write(pipe, f"1 {reason}".encode("ascii", "backslashreplace")[:100])
 
 
-def _observer(
+def _make_log_observer(
     config: Config, twistd: Mapping[str, Any], reactor: Any
 ) -> tuple[ILogObserver | None, Callable[[], None]]:
     """Return the log observer for twistd's options, and a function that reopens the log file.

@@ -16,16 +16,20 @@ from dynamo.kernel.settings import LimitsConfig
 
 LIMITS = LimitsConfig()
 QUEUE_S = OverloadDetector(LIMITS.request_timeout).wait_max_s(0)
-CLIENT_BACKLOG_S = node_client.ANSWER_S + queue_wait.QUEUE_S
+CLIENT_BACKLOG_S = node_client.READ_TIMEOUT_S + queue_wait.QUEUE_S
 
 ORDERS = {
     "a silent node": (
-        peer_agent.CONNECT_S,
+        peer_agent.CONNECT_TIMEOUT_S,
         LIMITS.request_timeout,
         timeouts.BALANCER_RESPONSE_S,
-        node_client.ANSWER_S,
+        node_client.READ_TIMEOUT_S,
     ),
-    "an unreachable node": (timeouts.BALANCER_CONNECT_S, node_client.PROBE_S, node_client.ANSWER_S),
+    "an unreachable node": (
+        timeouts.BALANCER_CONNECT_S,
+        node_client.PROBE_TIMEOUT_S,
+        node_client.READ_TIMEOUT_S,
+    ),
     "a backlog behind a balancer": (
         timeouts.SHORT_QUEUE_S,
         QUEUE_S + LIMITS.request_timeout,
@@ -53,16 +57,20 @@ def test_haproxy_expects_a_backlog_as_soon_as_a_node_can_have_one():
 def test_the_manual_lists_the_timeouts():
     manual = (Path(__file__).parents[1] / "docs/reference/limits.md").read_text()
     rows = re.findall(r"(?m)^\| (peer|node|balancer|client) \|[^|]+\| ([\d.]+) s", manual)
-    expected = [("peer", peer_agent.CONNECT_S), ("peer", peer_agent.IDLE_S)]
+    expected = [("peer", peer_agent.CONNECT_TIMEOUT_S), ("peer", peer_agent.IDLE_S)]
     expected += [
         ("balancer" if name.startswith("BALANCER") else "node", seconds)
         for name, seconds in vars(timeouts).items()
         if name.endswith("_S")
     ]
-    expected.append(("client", balanced_client.READY_S))
+    expected.append(("client", balanced_client.READY_TIMEOUT_S))
     expected += [
         ("client", seconds)
-        for seconds in (transport.CONNECT_S, node_client.PROBE_S, node_client.ANSWER_S)
+        for seconds in (
+            transport.CONNECT_TIMEOUT_S,
+            node_client.PROBE_TIMEOUT_S,
+            node_client.READ_TIMEOUT_S,
+        )
     ]
     expected.append(("client", CLIENT_BACKLOG_S))
     assert [(layer, float(seconds)) for layer, seconds in rows] == expected

@@ -22,7 +22,7 @@ from bench.harness.direct_fill import AT_ONCE
 from bench.harness.nodes import wait_for_ring
 from dynamo.config.schema import LogConfig
 from dynamo.features.audit.rules import AuditEntry
-from dynamo.features.audit.segments import Segments
+from dynamo.features.audit.segments import AuditSegments
 from dynamo.kernel.model.formats import upload_names
 from dynamo.kernel.model.formats.versions import make_id, record_key
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
@@ -104,7 +104,7 @@ def plant_uploads(cluster: AgingCluster, count: int) -> None:
     records = []
     for stamp in _list_stamps(count, 0):
         upload_id = upload_names.make_upload_id(stamp >> LOGICAL_BITS, f"{stamp:032x}")
-        marker = upload_names.marker("files/0", upload_id)
+        marker = upload_names.marker_key("files/0", upload_id)
         part = upload_names.part_key("files/0", upload_id, 1)
         records += [(marker, _make_tombstone(stamp)), (part, _make_tombstone(stamp))]
     _plant(cluster, "files/0", records)
@@ -116,7 +116,7 @@ def plant_audit_entries(cluster: AgingCluster, count: int) -> None:
     first_ms = int(time.time() * 1000) - DAY_MS
     for node in cluster.nodes:
         folder = DiskFolder(cluster.folder / node.name / "audit")
-        segments = Segments(folder, LogConfig().audit_bytes, node.name)
+        segments = AuditSegments(folder, LogConfig().audit_bytes, node.name)
         segments.append(_make_audit_entry(first_ms + number) for number in range(count))
 
 

@@ -25,9 +25,9 @@ from bench.harness.clients import body_of, filler
 from bench.harness.nodes import ROOT
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import Record, make_draft
-from dynamo.kernel.repair.compaction import Packing
+from dynamo.kernel.repair.compaction import Compaction
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
-from dynamo.kernel.storage.records.record_rows import decode
+from dynamo.kernel.storage.records.record_rows import decode_stored
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 from dynamo.sim.world.history import etag_of
 from tests.support.disk import build_records, now
@@ -53,7 +53,7 @@ def fill(store: Path, prefix: str, clients: int, each: int, size: int, now_ms: i
     engine = LmdbEngine(store)
     records = build_records(engine, MemoryChunks())
     row, data = next(engine.view().scan("records", b""))
-    sample = decode("records", row, data).record.versions[0]
+    sample = decode_stored("records", row, data).record.versions[0]
     rest = filler(size)
     names = [f"{prefix}/{client}-{number}" for number in range(each) for client in range(clients)]
     for start in range(0, len(names), AT_ONCE):
@@ -69,7 +69,7 @@ def fill(store: Path, prefix: str, clients: int, each: int, size: int, now_ms: i
         while now(records.key_index.flush(records.committer, records.merkle_index.copies_of)):
             pass
     # A node does this in the background, as soon as not everything fits into memory.
-    packing = Packing(records)
+    packing = Compaction(records)
     while now(Deferred.fromCoroutine(packing.step())):
         pass
     engine.close()

@@ -18,7 +18,7 @@ CLEANUP_S = 5.0
 """Further signals are ignored for this long after the first, so that temporary files can be
 removed. Closing a terminal sends SIGHUP twice: from the kernel and from the shell."""
 
-_PLAIN_SIGNS = str.maketrans("–—…“”‘’→✓✗", "--~\"\"''>+x")
+_ASCII_FALLBACKS = str.maketrans("–—…“”‘’→✓✗", "--~\"\"''>+x")
 """One-character ASCII replacements, which keep table columns aligned."""
 
 
@@ -26,9 +26,9 @@ def main() -> None:
     """Run the command line and exit with its status. docs/guides/cli.md lists the statuses."""
     _install_signal_handlers()
     try:
-        _run()
+        _run_command()
     except KeyboardInterrupt:
-        _end_by_interrupt()
+        _exit_by_sigint()
 
 
 def _install_signal_handlers() -> None:
@@ -50,21 +50,21 @@ def _install_signal_handlers() -> None:
             signal.signal(signum, handle_signal)
 
 
-def _end_by_interrupt() -> NoReturn:
+def _exit_by_sigint() -> NoReturn:
     """Die from SIGINT itself. A shell aborts a loop only if that signal killed its child."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     os.kill(os.getpid(), signal.SIGINT)
     sys.exit(128 + signal.SIGINT)
 
 
-def _run() -> None:
+def _run_command() -> None:
     import click
 
     from dynamo.cli.root import root
 
     if None in (sys.stdin, sys.stdout, sys.stderr):
         sys.exit("The standard input, output and error must be open. They may be /dev/null.")
-    _use_placeholders()
+    _set_encoding_fallbacks()
     status = 1
     exit_message = ""
     try:
@@ -76,7 +76,7 @@ def _run() -> None:
         sys.stdout.flush()
     except OSError as error:
         status = 1
-        exit_message = _describe(error)
+        exit_message = _describe_os_error(error)
     except UnicodeEncodeError as error:
         status = 2
         exit_message = (
@@ -85,7 +85,7 @@ def _run() -> None:
         )
     except click.Abort as abort:
         if isinstance(abort.__cause__, KeyboardInterrupt):
-            _end_by_interrupt()
+            _exit_by_sigint()
         exit_message = "Nothing was changed."
     except Exception as error:
         if sys.flags.dev_mode:
@@ -105,7 +105,7 @@ def _run() -> None:
     sys.exit(status)
 
 
-def _describe(error: OSError) -> str:
+def _describe_os_error(error: OSError) -> str:
     """Return the message for a local OS error that no subcommand handled."""
     if error.filename:
         return f"{error.filename!r} cannot be used: {error.strerror}."
@@ -114,12 +114,12 @@ def _describe(error: OSError) -> str:
     return "" if error.errno == errno.EPIPE else f"The output cannot be written: {error.strerror}."
 
 
-def _use_placeholders() -> None:
+def _set_encoding_fallbacks() -> None:
     """Let the standard streams replace characters that the terminal's encoding does not have."""
 
     def replace_unencodable(error: UnicodeError) -> tuple[str, int]:
         assert isinstance(error, UnicodeEncodeError)
-        unencodable = error.object[error.start : error.end].translate(_PLAIN_SIGNS)
+        unencodable = error.object[error.start : error.end].translate(_ASCII_FALLBACKS)
         return unencodable.encode("ascii", "backslashreplace").decode(), error.end
 
     codecs.register_error("placeholder", replace_unencodable)

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from dynamo.text.phrases import format_count, names, size
+from dynamo.text.phrases import format_count, render_names, render_size
 
 BUCKETS_MAX = 3
 DAY_S = 86400
-FAR_S = 5 * 365 * DAY_S
+FORECAST_HORIZON_S = 5 * 365 * DAY_S
 """Forecasts beyond this horizon are not shown as a time."""
 
 
@@ -21,44 +21,46 @@ def capacity_lines(capacity: Mapping[str, Any]) -> Iterator[str]:
     copies = capacity["copies"]
     suffix = f" with {copies} replicas each" if copies > 1 else ""
     for code, free_bytes in capacity.get("fits_coded", {}).items():
-        suffix += f", or {size(free_bytes)} of large files with {code} erasure coding"
+        suffix += f", or {render_size(free_bytes)} of large files with {code} erasure coding"
     yield (
-        f"Files take {size(capacity['used'])}. "
-        f"Remaining capacity: {size(capacity['fits'])}{suffix}. "
-        f"The disks have {size(disks['free'])} free of {size(disks['size'])}."
+        f"Files take {render_size(capacity['used'])}. "
+        f"Remaining capacity: {render_size(capacity['fits'])}{suffix}. "
+        f"The disks have {render_size(disks['free'])} free of {render_size(disks['size'])}."
     )
     if capacity["not_counted"]:
-        node_names = names(capacity["not_counted"])
+        node_names = render_names(capacity["not_counted"])
         yield f"This excludes {node_names}, whose capacity is currently unknown."
     largest_buckets = [bucket for bucket in capacity["buckets"][:BUCKETS_MAX] if bucket["bytes"]]
     if largest_buckets:
-        parts = [f"{bucket['name']} {size(bucket['bytes'])}" for bucket in largest_buckets]
+        parts = [f"{bucket['name']} {render_size(bucket['bytes'])}" for bucket in largest_buckets]
         if other_count := capacity["bucket_count"] - len(largest_buckets):
             other_bytes = capacity["used"] - sum(bucket["bytes"] for bucket in largest_buckets)
-            parts.append(f"{format_count(other_count, 'other')} {size(other_bytes)}")
+            parts.append(f"{format_count(other_count, 'other')} {render_size(other_bytes)}")
         yield f"Buckets: {', '.join(parts)}."
-    yield " ".join(_outlook(capacity))
+    yield " ".join(_describe_growth(capacity))
 
 
-def _outlook(capacity: Mapping[str, Any]) -> Iterator[str]:
+def _describe_growth(capacity: Mapping[str, Any]) -> Iterator[str]:
     growth = capacity["growth"]
     full_in_s = capacity["full_in_seconds"]
     if growth is None:
         yield "The growth rate is available after the first hour."
     else:
-        change = f"{'grew' if growth['bytes'] > 0 else 'shrank'} by {size(abs(growth['bytes']))}"
-        period = _long_time(growth["days"] * DAY_S)
+        change = (
+            f"{'grew' if growth['bytes'] > 0 else 'shrank'} by {render_size(abs(growth['bytes']))}"
+        )
+        period = _format_period(growth["days"] * DAY_S)
         yield f"Usage {change if growth['bytes'] else 'did not grow'} in {period}."
-    if full_in_s is not None and full_in_s < FAR_S:
+    if full_in_s is not None and full_in_s < FORECAST_HORIZON_S:
         yield (
             f"At this rate the disk of {capacity['full_first']} will be full in "
-            f"{_long_time(full_in_s)}."
+            f"{_format_period(full_in_s)}."
         )
     elif full_in_s is not None:
         yield "At this rate the capacity lasts for more than five years."
 
 
-def _long_time(seconds: float) -> str:
+def _format_period(seconds: float) -> str:
     for min_days, unit_days, unit in ((730, 365, "year"), (90, 30.4, "month"), (2, 1, "day")):
         if seconds >= min_days * DAY_S:
             return format_count(round(seconds / DAY_S / unit_days), unit)

@@ -7,15 +7,15 @@ from typing import Any
 
 from dynamo.client.node_client import NodeClient
 from dynamo.client.terminal import print_table, print_text
-from dynamo.text.phrases import moment, number, size
+from dynamo.text.phrases import render_number, render_size, render_time
 
 PATH = "/v1/deleted-buckets"
 ROWS_MAX = 5
 
 
-def ask_deleted(client: NodeClient, name: str | None = None) -> list[Any]:
+def fetch_deleted(client: NodeClient, name: str | None = None) -> list[Any]:
     """Return the deleted buckets. An older release has none, and only admins can see them."""
-    response = client.ask("GET", PATH, accept=(401, 403, 404, 503))
+    response = client.request("GET", PATH, accept=(401, 403, 404, 503))
     buckets = response.json()["buckets"] if response.status == 200 else []
     return [bucket for bucket in buckets if name in (None, bucket["name"])]
 
@@ -28,16 +28,16 @@ def print_deleted(buckets: Sequence[Any], now: float, *, everything: bool = True
         (
             bucket["name"],
             str(bucket["id"]),
-            number(bucket["objects"]),
-            size(bucket["bytes"]),
-            moment(bucket["deleted"], now),
-            moment(bucket["expires"], now),
+            render_number(bucket["objects"]),
+            render_size(bucket["bytes"]),
+            render_time(bucket["deleted"], now),
+            render_time(bucket["expires"], now),
         )
         for bucket in buckets[: None if everything else ROWS_MAX]
     ]
     header = ("DELETED BUCKET", "ID", "FILES", "SIZE", "DELETED", "KEPT UNTIL")
     print_table(header, rows, right="ID FILES SIZE")
     if len(rows) < len(buckets):
-        total = size(sum(bucket["bytes"] or 0 for bucket in buckets))
+        total = render_size(sum(bucket["bytes"] or 0 for bucket in buckets))
         print_text(f"`dynamo bucket ls --deleted` lists all {len(buckets)}, which hold {total}.")
     print_text("`dynamo bucket undelete NAME` restores one, `dynamo bucket purge NAME` frees it.")

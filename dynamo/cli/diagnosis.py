@@ -32,7 +32,7 @@ def merge_outage(problems: Sequence[Json]) -> list[Json]:
     first_problem = next(problem for problem in problems if problem in related_problems)
     statements = [problem["says"] for problem in outages[:1]]
     statements += _describe_nodes(
-        node_problems, is_named=any(p["code"] == "quorum_lost" for p in outages)
+        node_problems, are_listed=any(p["code"] == "quorum_lost" for p in outages)
     )
     consequences = [problem["means"] for problem in (outages or node_problems)[:1]]
     if not outages and len(node_problems) > 1:
@@ -51,14 +51,14 @@ def merge_outage(problems: Sequence[Json]) -> list[Json]:
     ]
 
 
-def _describe_nodes(node_problems: Sequence[Json], *, is_named: bool) -> Iterator[str]:
+def _describe_nodes(node_problems: Sequence[Json], *, are_listed: bool) -> Iterator[str]:
     """Yield the state of the nodes, and then once what their messages have in common.
 
     With `are_listed`, another message has already listed the nodes that are down.
     """
     messages = {problem["about"]: _SENTENCE_END.split(problem["says"]) for problem in node_problems}
     down_nodes = [name for name, (state, *_) in messages.items() if state == f"{name} is down."]
-    if down_nodes and not is_named:
+    if down_nodes and not are_listed:
         yield f"{format_names(down_nodes)} {'is' if len(down_nodes) == 1 else 'are'} down."
     yield from (state for name, (state, *_) in messages.items() if name not in down_nodes)
     yield from dict.fromkeys(sentence for _, *rest in messages.values() for sentence in rest)

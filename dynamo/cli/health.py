@@ -12,25 +12,25 @@ from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from dynamo.cli.diagnosis import OUTAGE_CODES, describe_tolerance, merge_outage
-from dynamo.client.failure import BAD, NOT_ALLOWED, WARN, Failure
+from dynamo.client.failure import EXIT_CRITICAL, EXIT_DENIED, EXIT_WARNING, Failure
 from dynamo.client.network_errors import NetworkError, Unreachable
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.session import Session
-from dynamo.client.threads import work_on
+from dynamo.client.threads import run_in_threads
 from dynamo.features.disks.status_table import list_disks
-from dynamo.features.erasure_coding.cli_output import ask_codes, unfinished_fragments
-from dynamo.text.phrases import epoch, format_count, names, printable, span
+from dynamo.features.erasure_coding.cli_output import describe_pending_fragments, fetch_codes
+from dynamo.text.phrases import format_count, parse_epoch, printable, render_duration, render_names
 
 Json = Mapping[str, Any]
 
-ASKED_MAX = 64
+QUERIED_MEMBERS_MAX = 64
 """The maximum number of members queried for their local problems."""
-ASKED_AT_ONCE = 8
-MEMBER_ANSWER_S = 2.0
+CONCURRENT_QUERIES = 8
+MEMBER_TIMEOUT_S = 2.0
 
-_STATUSES = {"bad": BAD, "warn": WARN}
+_EXIT_STATUSES = {"bad": EXIT_CRITICAL, "warn": EXIT_WARNING}
 _DISK_STATES = {"away": "is down", "joining": "is being filled", "leaving": "is being removed"}
-_RANKS = {"bad": 0, "warn": 1}
+_SEVERITY_RANKS = {"bad": 0, "warn": 1}
 
 DISK_STATES = {"disk_hangs": "disk hung", "disk_fails": "disk failing"}
 """State labels by problem code, for a node whose only disk is faulty."""
@@ -39,13 +39,13 @@ SLOW_STATES = {"disk_slow": "slow disk", "node_slow": "slow", "processors_starve
 """State labels by problem code, for a slow node."""
 
 REDUNDANCY_CODES = ("redundancy_degraded", "redundancy_unknown")
-_SURVEYED = (*REDUNDANCY_CODES, "fragments_missing", "files_lost", *OUTAGE_CODES[1:])
+_CLUSTER_WIDE_CODES = (*REDUNDANCY_CODES, "fragments_missing", "files_lost", *OUTAGE_CODES[1:])
 """Cluster-wide problems, which are taken only from the first node queried."""
 
 REBUILD_PREFIX = "rebuild_"
 """Begins the codes of the automatic rebuild's problems, which every node reports."""
 
-_CAUSES = {
+_CAUSE_RANKS = {
     **dict.fromkeys(OUTAGE_CODES, -1),
     **dict.fromkeys(("node_away", "disk_away"), 0),
     **dict.fromkeys(SLOW_STATES, 1),
@@ -74,9 +74,9 @@ def diagnose(session: Session, client: NodeClient, cluster: Json) -> Diagnosis:
     Only a node itself knows the state of its disk and tasks. So one node is queried for all
     problems, and the others for their local ones.
     """
-    response = client.ask("GET", "/v1/problems", accept=(404,))
+    response = client.request("GET", "/v1/problems", accept=(404,))
     problems: list[Json] = (
-        list(_visible_problems(client, cluster))
+        list(_infer_problems(client, cluster))
         if response.status == 404
         else response.json()["problems"]
     )
@@ -91,48 +91,54 @@ def diagnose(session: Session, client: NodeClient, cluster: Json) -> Diagnosis:
 
     def query_member(member: Json) -> None:
         try:
-            member_client = session.client_of(member["api"], MEMBER_ANSWER_S)
-            member_response = member_client.ask("GET", "/v1/problems", {"scope": "node"})
+            member_client = session.client_of(member["api"], MEMBER_TIMEOUT_S)
+            member_response = member_client.request("GET", "/v1/problems", {"scope": "node"})
             member_problems = member_response.json()["problems"]
         except Failure:
             return  # The member may be unreachable from this machine only.
         member_problems = [
-            p for p in member_problems if not (has_survey and p["code"] in _SURVEYED)
+            p for p in member_problems if not (has_survey and p["code"] in _CLUSTER_WIDE_CODES)
         ]
         local_problems[member["name"]] = [
             p for p in member_problems if p["about"] not in members - {member["name"]}
         ]
 
-    work_on(peers[:ASKED_MAX], lambda: query_member, min(len(peers), ASKED_AT_ONCE))
-    reported_keys = set(map(_identify, problems))
+    run_in_threads(
+        peers[:QUERIED_MEMBERS_MAX], lambda: query_member, min(len(peers), CONCURRENT_QUERIES)
+    )
+    reported_keys = set(map(_problem_key, problems))
     for name in sorted(local_problems):
         problems += [
-            problem for problem in local_problems[name] if _identify(problem) not in reported_keys
+            problem
+            for problem in local_problems[name]
+            if _problem_key(problem) not in reported_keys
         ]
-        reported_keys.update(map(_identify, local_problems[name]))
-    problems.sort(key=lambda p: (_RANKS.get(p["severity"], 2), _CAUSES.get(p["code"], 2)))
+        reported_keys.update(map(_problem_key, local_problems[name]))
+    problems.sort(
+        key=lambda p: (_SEVERITY_RANKS.get(p["severity"], 2), _CAUSE_RANKS.get(p["code"], 2))
+    )
     tolerance = response.json().get("tolerance") if response.status == 200 else None
     return Diagnosis(problems, describe_tolerance(tolerance) if tolerance else "")
 
 
-def _identify(problem: Json) -> object:
+def _problem_key(problem: Json) -> object:
     """Return what two nodes' reports of the same problem share. Countdowns differ slightly."""
     is_rebuild = problem["code"].startswith(REBUILD_PREFIX)
     return (problem["code"], problem["about"]) if is_rebuild else problem["says"]
 
 
-def _visible_problems(client: NodeClient, cluster: Json) -> Iterator[Json]:
+def _infer_problems(client: NodeClient, cluster: Json) -> Iterator[Json]:
     """Infer problems from membership and readiness, for releases without `/v1/problems`."""
     node = cluster["node"]
-    members = [m for m in cluster["members"] if belongs(m)]
+    members = [m for m in cluster["members"] if is_in_ring(m)]
     for name in (m["name"] for m in members if m["liveness"] in ("dead", "left")):
-        yield _problem("node_away", "warn", name, f"{name} is down.", f"Start {name} again.")
-    if reason := why_not_ready(client):
+        yield _make_problem("node_away", "warn", name, f"{name} is down.", f"Start {name} again.")
+    if reason := not_ready_reason(client):
         # No file is affected if the node only joins or leaves.
         is_active = any(m["name"] == node and m["role"] == "active" for m in members)
         message = f"{node} is not ready. {reason}"
-        yield _problem("not_ready", "bad" if is_active else "warn", node, message)
-    yield _problem(
+        yield _make_problem("not_ready", "bad" if is_active else "warn", node, message)
+    yield _make_problem(
         "older_release",
         "note",
         node,
@@ -141,7 +147,7 @@ def _visible_problems(client: NodeClient, cluster: Json) -> Iterator[Json]:
     )
 
 
-def _problem(code: str, severity: str, about: str, message: str, *remedies: str) -> Json:
+def _make_problem(code: str, severity: str, about: str, message: str, *remedies: str) -> Json:
     actions = [{"text": remedy, "command": ""} for remedy in remedies]
     return {
         "code": code,
@@ -153,15 +159,15 @@ def _problem(code: str, severity: str, about: str, message: str, *remedies: str)
     }
 
 
-def why_not_ready(client: NodeClient) -> str:
+def not_ready_reason(client: NodeClient) -> str:
     """Return why a node does not serve clients yet, or "" if it does."""
     try:
-        response = client.look("/readyz")
+        response = client.get_once("/readyz")
     except NetworkError as error:
         if error.is_refused:
             return "It is not running."  # The other members may need seconds to notice.
         return ""  # The node may be unreachable from this machine only.
-    return client.failure(response).message if response.status == 503 else ""
+    return client.make_failure(response).message if response.status == 503 else ""
 
 
 def no_problems_route_message(node: str) -> str:
@@ -180,23 +186,23 @@ def format_command(session: Session, command: str) -> str:
 
 def exit_status(problems: Iterable[Json]) -> int:
     """Return the exit status for the worst problem, or 0 if the cluster is healthy."""
-    return max((_STATUSES.get(problem["severity"], 0) for problem in problems), default=0)
+    return max((_EXIT_STATUSES.get(problem["severity"], 0) for problem in problems), default=0)
 
 
 def down_since(problems: Iterable[Json]) -> dict[str, float]:
     """Return the Unix time at which each down member went down."""
     times_by_node = {
-        p["about"]: epoch(p.get("since")) for p in problems if p["code"] == "node_away"
+        p["about"]: parse_epoch(p.get("since")) for p in problems if p["code"] == "node_away"
     }
     return {name: since for name, since in times_by_node.items() if since is not None}
 
 
-def state_of(member: Json, downtime_s: float | None = None) -> str:
+def state_label(member: Json, downtime_s: float | None = None) -> str:
     liveness = member["liveness"]
     refill = member.get("refill")
     if liveness in ("dead", "left"):
         label = "down" if liveness == "dead" else "stopped"
-        return label if downtime_s is None else f"{label} for {span(downtime_s)}"
+        return label if downtime_s is None else f"{label} for {render_duration(downtime_s)}"
     if liveness == "suspect":
         return "unresponsive"
     if down_disks := [disk for disk in member.get("disks", ()) if disk["state"] == "away"]:
@@ -210,10 +216,10 @@ def state_of(member: Json, downtime_s: float | None = None) -> str:
 
 def processes_of(member: Json) -> list[Json]:
     """Return a node's processes. A single-process node is returned as its own process."""
-    return [process for process in member.get("processes") or (member,) if belongs(process)]
+    return [process for process in member.get("processes") or (member,) if is_in_ring(process)]
 
 
-def _joins(process: Json) -> bool:
+def _is_joining(process: Json) -> bool:
     return bool(process["liveness"] == "alive" and process["role"] == "joining")
 
 
@@ -227,7 +233,7 @@ def _missing_processes(member: Json) -> list[str]:
     ]
 
 
-def belongs(member: Json) -> bool:
+def is_in_ring(member: Json) -> bool:
     """Return False if the member has left the ring, or was stopped before it joined."""
     return bool(member["liveness"] != "left" or member.get("partitions"))
 
@@ -241,12 +247,12 @@ def check_cluster(session: Session, drained_processes: set[str]) -> tuple[NodeAn
     """
     try:
         session.nodes.has_responded = False  # The caller repeats the check, so fail fast.
-        response = session.client().cluster()
+        response = session.client().fetch_cluster()
         cluster = response.json()
     except Unreachable as failure:
         return None, f"{failure.summary} It may still be starting."
     except Failure as failure:
-        if failure.exit_code == NOT_ALLOWED:
+        if failure.exit_code == EXIT_DENIED:
             raise  # Waiting cannot fix an authorization error.
         return None, failure.message
     processes = [process for member in cluster["members"] for process in processes_of(member)]
@@ -258,13 +264,13 @@ def check_cluster(session: Session, drained_processes: set[str]) -> tuple[NodeAn
     if pending_work:
         return response, printable(" ".join(pending_work))
     for member in cluster["members"]:
-        if belongs(member):
-            reason = why_not_ready(session.client_of(member["api"], MEMBER_ANSWER_S))
+        if is_in_ring(member):
+            reason = not_ready_reason(session.client_of(member["api"], MEMBER_TIMEOUT_S))
             if reason:
                 return response, printable(f"{member['name']} is not ready. {reason}")
     try:
-        redundancy = ask_redundancy(session.client())
-        fragment_work = unfinished_fragments(ask_codes(session.client()))
+        redundancy = fetch_redundancy(session.client())
+        fragment_work = describe_pending_fragments(fetch_codes(session.client()))
     except Failure as failure:
         return response, failure.message
     if redundancy is None or redundancy["settled"]:
@@ -272,14 +278,15 @@ def check_cluster(session: Session, drained_processes: set[str]) -> tuple[NodeAn
     reasons = printable(" ".join(redundancy["reasons"]))
     if redundancy["files_lost"] and not fragment_work:
         raise Failure(
-            f"{reasons} Lost files are not repaired automatically. See `dynamo doctor`.", BAD
+            f"{reasons} Lost files are not repaired automatically. See `dynamo doctor`.",
+            EXIT_CRITICAL,
         )
     return response, f"{reasons} {fragment_work or 'If this persists, run `dynamo doctor`.'}"
 
 
-def ask_redundancy(client: NodeClient) -> Json | None:
+def fetch_redundancy(client: NodeClient) -> Json | None:
     """Return `/v1/redundancy`, or None if the node runs a release without it."""
-    response = client.ask("GET", "/v1/redundancy", accept=(404,))
+    response = client.request("GET", "/v1/redundancy", accept=(404,))
     return response.json() if response.status == 200 else None
 
 
@@ -288,7 +295,7 @@ def unfinished_work(cluster: Json, drained_processes: Container[str] = ()) -> li
 
     Hints held by the processes in `drained_processes` are ignored.
     """
-    members = [member for member in cluster["members"] if belongs(member)]
+    members = [member for member in cluster["members"] if is_in_ring(member)]
     down_nodes = [member["name"] for member in members if member["liveness"] != "alive"]
     recovering_nodes = [member["name"] for member in members if member.get("refill")]
     down_processes = [
@@ -305,11 +312,13 @@ def unfinished_work(cluster: Json, drained_processes: Container[str] = ()) -> li
     change = cluster.get("change")
     reasons = []
     if down_nodes:
-        reasons.append(f"{names(down_nodes)} {'is' if len(down_nodes) == 1 else 'are'} down.")
+        reasons.append(
+            f"{render_names(down_nodes)} {'is' if len(down_nodes) == 1 else 'are'} down."
+        )
     if down_processes:
         is_single = len(down_processes) == 1
         reasons.append(
-            f"The process{'' if is_single else 'es'} {names(down_processes)} "
+            f"The process{'' if is_single else 'es'} {render_names(down_processes)} "
             f"{'is' if is_single else 'are'} down."
         )
     evicted_disks = set()
@@ -320,42 +329,46 @@ def unfinished_work(cluster: Json, drained_processes: Container[str] = ()) -> li
             reasons.append(f"The disk {disk['folder'] or disk['name']} of {node} {state_text}.")
     if recovering_nodes:
         verb = "is" if len(recovering_nodes) == 1 else "are"
-        reasons.append(f"{names(recovering_nodes)} {verb} still recovering lost data.")
+        reasons.append(f"{render_names(recovering_nodes)} {verb} still recovering lost data.")
     if hints:
         verb = "holds" if len(hint_holders) == 1 else "hold"
         reasons.append(
-            f"{names(hint_holders)} {verb} {format_count(hints, 'hint')} for other nodes."
+            f"{render_names(hint_holders)} {verb} {format_count(hints, 'hint')} for other nodes."
         )
-    joining = [p["name"] for m in members for p in processes_of(m) if _joins(p)]
+    joining = [p["name"] for m in members for p in processes_of(m) if _is_joining(p)]
     if change:
-        reasons.append(change_text(change))
+        reasons.append(describe_change(change))
     elif joining := [name for name in joining if name not in evicted_disks]:
-        reasons.append(change_text({"joining": joining}))  # The change is about to begin.
+        reasons.append(describe_change({"joining": joining}))  # The change is about to begin.
     return reasons
 
 
-def change_text(change: Json) -> str:
+def describe_change(change: Json) -> str:
     """Describe a ring change in progress."""
     joining = change.get("joining") or ()
     leaving = change.get("leaving") or ()
     clauses = (
-        [f"{names(joining)} {'is' if len(joining) == 1 else 'are'} joining"] if joining else []
+        [f"{render_names(joining)} {'is' if len(joining) == 1 else 'are'} joining"]
+        if joining
+        else []
     )
     clauses += (
-        [f"{names(leaving)} {'is' if len(leaving) == 1 else 'are'} leaving"] if leaving else []
+        [f"{render_names(leaving)} {'is' if len(leaving) == 1 else 'are'} leaving"]
+        if leaving
+        else []
     )
     if regrouping := change.get("regrouping"):
         verb = "is" if len(regrouping) == 1 else "are"
-        clauses.append(f"{names(regrouping)} {verb} changing the number of processes")
+        clauses.append(f"{render_names(regrouping)} {verb} changing the number of processes")
     text = " and ".join(clauses) or "The ring is changing"
     partitions_left = change.get("partitions_left")
     seconds_left = change.get("seconds_left")
     if change.get("missing"):
-        return f"{text}, waiting for {names(change['missing'])}."
+        return f"{text}, waiting for {render_names(change['missing'])}."
     if partitions_left:
         text += f", {format_count(partitions_left, 'partition')} left"
     elif records := change.get("records_left"):
         text += f", {format_count(records, 'record')} left to verify"
     if seconds_left:
-        text += f", about {span(seconds_left)}"
+        text += f", about {render_duration(seconds_left)}"
     return text + "."

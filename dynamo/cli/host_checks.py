@@ -10,44 +10,44 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from dynamo.client.session import Session
 from dynamo.runtime.paths import exists
-from dynamo.text.phrases import names, printable, size, span
+from dynamo.text.phrases import printable, render_duration, render_names, render_size
 
 if TYPE_CHECKING:
     from dynamo.config import Config
 
-CLOCK_S = 2.0
+CLOCK_SKEW_MAX_S = 2.0
 """The smallest clock skew that is reported. The Date header has one-second resolution."""
 
-SPACE_MIN = 0.05
+FREE_FRACTION_MIN = 0.05
 """The fraction of a disk that should be free."""
 
 CONNECT_S = 1.0
 
 
-class Finding(NamedTuple):
+class CheckResult(NamedTuple):
     """The result of one check."""
 
     severity: str
     """`ok`, `note`, `warn` or `bad`."""
 
-    says: str
+    message: str
     advice: str = ""
     """Advice to the user, "" if there is nothing to do."""
 
 
-def check_clock(node: str, ahead_s: float) -> Finding:
+def check_clock(node: str, ahead_s: float) -> CheckResult:
     """Assess the clock skew, given that the local clock is `ahead_s` seconds ahead of `node`."""
-    if abs(ahead_s) < CLOCK_S:
-        return Finding("ok", f"The clock agrees with {printable(node)}.")
+    if abs(ahead_s) < CLOCK_SKEW_MAX_S:
+        return CheckResult("ok", f"The clock agrees with {printable(node)}.")
     direction = "ahead of" if ahead_s > 0 else "behind"
-    return Finding(
+    return CheckResult(
         "warn",
-        f"The clock is {span(abs(ahead_s))} {direction} that of {printable(node)}.",
+        f"The clock is {render_duration(abs(ahead_s))} {direction} that of {printable(node)}.",
         "Enable NTP: timedatectl set-ntp true",
     )
 
 
-def check_configuration(session: Session, path: str) -> Iterator[Finding]:
+def check_configuration(session: Session, path: str) -> Iterator[CheckResult]:
     """Check a node's configuration file, and the ports, the disk and the seeds that it names."""
     # Imported lazily to keep startup fast.
     from dynamo.config import ConfigError, load
@@ -55,22 +55,24 @@ def check_configuration(session: Session, path: str) -> Iterator[Finding]:
 
     try:
         config = load(path, host_name=socket.gethostname(), environ=os.environ)
-        yield Finding("ok", f"{printable(path)} is valid.")
-        yield from (Finding("warn", printable(warning)) for warning in config.doubts)
+        yield CheckResult("ok", f"{printable(path)} is valid.")
+        yield from (CheckResult("warn", printable(warning)) for warning in config.doubts)
         if _is_running(session, config):
-            yield Finding("ok", f"{printable(config.node.name)} is running on {config.listen.api}.")
+            yield CheckResult(
+                "ok", f"{printable(config.node.name)} is running on {config.listen.api}."
+            )
         else:
             check_usable(config, path, os.environ)
-            yield Finding("ok", "Its ports are free.")
-            yield from _check_data(config)
+            yield CheckResult("ok", "Its ports are free.")
+            yield from _check_data_dirs(config)
     except ConfigError as error:
-        yield Finding(
+        yield CheckResult(
             "bad", printable(str(error)), "Correct the file. The node cannot start with it."
         )
         return
     yield _check_disk(str(config.node.data_dir))
     if config.advertise.cluster.port != config.listen.cluster.port:
-        yield Finding(
+        yield CheckResult(
             "note",
             f"The node listens on {config.listen.cluster}, but advertises "
             f"{config.advertise.cluster}.",
@@ -82,14 +84,14 @@ def check_configuration(session: Session, path: str) -> Iterator[Finding]:
 
 def _is_running(session: Session, config: Config) -> bool:
     try:
-        response = session.client_of(str(config.listen.api), CONNECT_S).look("/healthz")
+        response = session.client_of(str(config.listen.api), CONNECT_S).get_once("/healthz")
     except OSError:
         return False
     # A node that requires access keys hides its name from unauthenticated clients.
     return response.status == 200 and response.json().get("node") in (None, config.node.name)
 
 
-def _check_data(config: Config) -> Iterator[Finding]:
+def _check_data_dirs(config: Config) -> Iterator[CheckResult]:
     """Report what would keep each process of a stopped node from opening its directory."""
     from dynamo.config.cluster_name import with_adopted_name
     from dynamo.config.member_settings import member_config
@@ -105,15 +107,15 @@ def _check_data(config: Config) -> Iterator[Finding]:
     for index in range(1 if config.node.disks else config.node.processes):
         member = member_config(config, index)
         try:
-            check_directory(member, is_missed=is_missed_by_others(member))
+            check_directory(member, has_only_replicas=is_missed_by_others(member))
         except DynamoError as error:
-            yield Finding("bad", printable(f"{member.node.name} cannot start. {error}"))
+            yield CheckResult("bad", printable(f"{member.node.name} cannot start. {error}"))
         except OSError as error:
             message = f"{member.node.data_dir} cannot be checked: {error.strerror}."
-            yield Finding("warn", printable(message), "Run this command as the node's user.")
+            yield CheckResult("warn", printable(message), "Run this command as the node's user.")
 
 
-def _check_certificate(config: Config) -> Iterator[Finding]:
+def _check_certificate(config: Config) -> Iterator[CheckResult]:
     """Report advertised addresses that `tls.cert` does not cover."""
     if config.tls.cert is None:
         return
@@ -124,7 +126,7 @@ def _check_certificate(config: Config) -> Iterator[Finding]:
     try:
         certificate = x509.load_pem_x509_certificate(config.tls.cert.read_bytes())
     except (OSError, ValueError):
-        yield Finding("note", "tls.cert cannot be read as PEM, so its names were not checked.")
+        yield CheckResult("note", "tls.cert cannot be read as PEM, so its names were not checked.")
         return
     for host in sorted(
         {address.host for address in (config.advertise.api, config.advertise.s3) if address}
@@ -135,31 +137,34 @@ def _check_certificate(config: Config) -> Iterator[Finding]:
             except ValueError:
                 identity.verify_certificate_hostname(certificate, host)
         except (CertificateError, VerificationError, ValueError):
-            yield Finding(
+            yield CheckResult(
                 "note",
                 f"tls.cert does not cover the advertised address {printable(host)}.",
                 "Give clients a host name from the certificate, and list it in advertise.names.",
             )
 
 
-def _check_disk(folder: str) -> Finding:
+def _check_disk(folder: str) -> CheckResult:
     existing_folder = folder
     while not exists(existing_folder, if_unknown=False):
         existing_folder = os.path.dirname(existing_folder)
     usage = shutil.disk_usage(existing_folder)
-    message = f"The disk of {printable(folder)} has {size(usage.free)} free of {size(usage.total)}."
+    message = (
+        f"The disk of {printable(folder)} has {render_size(usage.free)} free of "
+        f"{render_size(usage.total)}."
+    )
     if not os.access(existing_folder, os.W_OK | os.X_OK):
-        return Finding(
+        return CheckResult(
             "bad",
             f"{printable(existing_folder)} cannot be written by this user.",
             "Change its owner.",
         )
-    if usage.free < SPACE_MIN * usage.total:
-        return Finding("warn", message, "Free up disk space, or add a node.")
-    return Finding("ok", message)
+    if usage.free < FREE_FRACTION_MIN * usage.total:
+        return CheckResult("warn", message, "Free up disk space, or add a node.")
+    return CheckResult("ok", message)
 
 
-def _check_seeds(config: Config) -> Iterator[Finding]:
+def _check_seeds(config: Config) -> Iterator[CheckResult]:
     """Check if other nodes can be reached from here."""
     local_addresses = {str(config.listen.cluster), str(config.advertise.cluster)}
     seeds = [seed for seed in config.cluster.seeds if str(seed) not in local_addresses]
@@ -170,10 +175,10 @@ def _check_seeds(config: Config) -> Iterator[Finding]:
         except (OSError, UnicodeError):
             unreachable_seeds.append(str(seed))
     if seeds and len(unreachable_seeds) < len(seeds):
-        yield Finding("ok", "Other nodes can be reached.")
+        yield CheckResult("ok", "Other nodes can be reached.")
     if unreachable_seeds:
-        yield Finding(
+        yield CheckResult(
             "note" if len(unreachable_seeds) < len(seeds) else "warn",
-            f"{names(unreachable_seeds)} of cluster.seeds cannot be reached.",
+            f"{render_names(unreachable_seeds)} of cluster.seeds cannot be reached.",
             "Check that these nodes are running, and that firewalls allow TCP and UDP.",
         )

@@ -8,7 +8,7 @@ from importlib import import_module
 import click
 
 from dynamo import __version__
-from dynamo.client.command_aliases import no_such_subcommand
+from dynamo.client.command_aliases import unknown_command_message
 from dynamo.client.session import Session
 
 SECTIONS = {
@@ -80,7 +80,7 @@ class LazyGroup(click.Group):
             and not args[0].startswith("-")
             and not ctx.resilient_parsing
         ):
-            raise click.UsageError(no_such_subcommand(args[0], command_names), ctx)
+            raise click.UsageError(unknown_command_message(args[0], command_names), ctx)
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

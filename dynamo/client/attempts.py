@@ -8,24 +8,24 @@ from math import ceil
 from dynamo.bounds import backoff
 from dynamo.client.failure import Failure
 from dynamo.client.network_errors import NetworkError, Unreachable
-from dynamo.client.node_list import NodeList, short
+from dynamo.client.node_list import NodeList, display_url
 from dynamo.client.queue_wait import QueueTimeout
 
-TRIES_MAX = 5
+ROUNDS_MAX = 5
 """The maximum number of rounds over the addresses."""
 
 FIRST_PROBES_MAX = 3
 """The rounds for an address that has never responded, if its probe times out. It may be a load
 balancer that has chosen a frozen node."""
 
-WAIT_S = 0.5
+BACKOFF_S = 0.5
 """The initial backoff, which doubles with each retry."""
 
-WAITS_S_MAX = 60.0
+TOTAL_BACKOFF_MAX_S = 60.0
 """The maximum total backoff for one request."""
 
 
-class Attempts:
+class RetryState:
     """One request, and what it has met so far. `owners` come before the addresses of `nodes`."""
 
     def __init__(
@@ -40,13 +40,13 @@ class Attempts:
         self._rounds_max = 1
         self._waited_s = 0.0
         self._retry_after_s = 0.0
-        self.tried: set[str] = set()
+        self.tried_urls: set[str] = set()
         """The addresses that have failed in this round."""
-        self.postponed: set[str] = set()
+        self.postponed_urls: set[str] = set()
         """The addresses to use only after all others."""
         self._refused_by: set[str] = set()
         """The addresses with an error response, which may be no fault of theirs."""
-        self._has_met_overload = False
+        self._was_overloaded = False
         self.has_queue_timeout = False
         """True once an attempt has timed out although its address responded to health checks."""
         self.errors: dict[str, NetworkError] = {}
@@ -61,18 +61,18 @@ class Attempts:
     def candidates(self) -> list[str]:
         """Return the addresses for the next attempt of this round, best first."""
         urls = [*self.owners, *self._nodes.rank(self.path)]
-        untried_urls = [url for url in urls if url not in self.tried]
-        return [url for url in untried_urls if url not in self.postponed] or untried_urls
+        untried_urls = [url for url in urls if url not in self.tried_urls]
+        return [url for url in untried_urls if url not in self.postponed_urls] or untried_urls
 
     def add_refusal(self, node: str, refusal: Failure, retry_after: str) -> None:
         """Record a 502, 503 or 504, and decide whether another address may do better."""
-        if self.refusal is None or _rank(refusal) >= _rank(self.refusal):
+        if self.refusal is None or _rank_refusal(refusal) >= _rank_refusal(self.refusal):
             self.refusal = refusal
         if retry_after.isdecimal():
             self._retry_after_s = float(retry_after)
         self.is_outcome_unknown |= refusal.is_outcome_unknown
-        self._rounds_max = TRIES_MAX
-        self.tried.add(node)
+        self._rounds_max = ROUNDS_MAX
+        self.tried_urls.add(node)
         if refusal.code == "not_ready":
             self._nodes.mark_failed(node, "is not ready", is_restarting=True)
         elif refusal.code == "too_few_votes":
@@ -81,10 +81,10 @@ class Attempts:
         elif not self._nodes.is_fixed:
             self._end_round()  # A command waits for the address that its user has chosen.
         elif refusal.code == "overloaded":
-            if self._has_met_overload:
-                self.postponed.add(node)
+            if self._was_overloaded:
+                self.postponed_urls.add(node)
                 self._refused_by.add(node)
-            self._has_met_overload = True
+            self._was_overloaded = True
             self._end_round()  # Trying each address in each round would multiply the load.
         else:
             self._refused_by.add(node)
@@ -95,34 +95,34 @@ class Attempts:
         self.is_outcome_unknown |= is_probed and error.is_sent
         if isinstance(error.cause, QueueTimeout):
             self.has_queue_timeout = True
-            summary = f"{short(node)} passes health checks, but the request timed out."
+            summary = f"{display_url(node)} passes health checks, but the request timed out."
             self.refusal = self.refusal or Unreachable(summary, "Run `dynamo doctor`.")
         nodes = self._nodes
         if nodes.has_responded and not error.is_untrusted:
-            self._rounds_max = TRIES_MAX
+            self._rounds_max = ROUNDS_MAX
         elif error.is_sent and error.is_timeout and not is_probed:
             address_count = len(nodes.rank(self.path)) if nodes.is_fixed else 1
             self._rounds_max = max(self._rounds_max, ceil(FIRST_PROBES_MAX / address_count))
         elif error.is_sent and nodes.is_fixed and not error.is_wrong_address:
-            self._rounds_max = TRIES_MAX
+            self._rounds_max = ROUNDS_MAX
 
     def begin_round(self, sleep: Callable[[float], None]) -> list[str]:
         """Back off, and return the candidates. Return none if the rounds or time are used up."""
-        backoff_s = max(backoff(self._rounds, WAIT_S), self._retry_after_s)
+        backoff_s = max(backoff(self._rounds, BACKOFF_S), self._retry_after_s)
         self._rounds += 1
         self._waited_s += backoff_s
         # One more round lets a load balancer choose another node than a frozen one.
         is_hopeless = self.has_queue_timeout and self._rounds > 1
-        if is_hopeless or self._rounds >= self._rounds_max or self._waited_s > WAITS_S_MAX:
+        if is_hopeless or self._rounds >= self._rounds_max or self._waited_s > TOTAL_BACKOFF_MAX_S:
             self._refused_by.clear()  # No address did better.
             return []
         sleep(backoff_s)
         self._retry_after_s = 0.0
-        self.tried.clear()
+        self.tried_urls.clear()
         return self.candidates()
 
     def _end_round(self) -> None:
-        self.tried.update(self.owners, self._nodes.rank(self.path))
+        self.tried_urls.update(self.owners, self._nodes.rank(self.path))
 
     def avoid_refusers(self, served_by: str = "") -> None:
         """Mark the addresses that refused the request as failed, unless the cause has passed."""
@@ -131,6 +131,6 @@ class Attempts:
                 self._nodes.mark_failed(url, "is not ready")
 
 
-def _rank(refusal: Failure) -> int:
+def _rank_refusal(refusal: Failure) -> int:
     """Rank a working node's error above a starting node's, and that above a load balancer's."""
     return {"": 0, "not_ready": 1}.get(refusal.code, 2)

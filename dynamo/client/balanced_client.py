@@ -9,16 +9,16 @@ from __future__ import annotations
 from threading import Lock
 
 from dynamo.bounds import BoundedMap
-from dynamo.client.attempts import Attempts
+from dynamo.client.attempts import RetryState
 from dynamo.client.balanced_nodes import BalancedNodes, file_name
 from dynamo.client.login import Login
-from dynamo.client.network_errors import Advice, NetworkError
-from dynamo.client.node_client import ANSWER_S, NodeClient, Timing, read_all
+from dynamo.client.network_errors import ErrorAdvice, NetworkError
+from dynamo.client.node_client import READ_TIMEOUT_S, NodeClient, Timing, read_all
 
-READY_S = 0.75
+READY_TIMEOUT_S = 0.75
 """The timeout of the readiness check for a new or failed address, if another one is available."""
 
-WRITES_REMEMBERED = 10_000
+LAST_WRITERS_MAX = 10_000
 
 _ORDERING_HEADERS = {"x-dynamo-context", "if-match", "if-none-match"}
 
@@ -35,16 +35,16 @@ class BalancedClient(NodeClient):
         login: Login,
         *,
         timeout_s: float | None,
-        advice: Advice,
+        advice: ErrorAdvice,
     ) -> None:
-        read_timeout_s = ANSWER_S if timeout_s is None else timeout_s
-        super().__init__(nodes, timing, login, answer_s=read_timeout_s, advice=advice)
+        read_timeout_s = READ_TIMEOUT_S if timeout_s is None else timeout_s
+        super().__init__(nodes, timing, login, read_timeout_s=read_timeout_s, advice=advice)
         self._waits_for_queue = timeout_s is None
         self._lock = Lock()
-        self._last_writer = BoundedMap[bytes, str](WRITES_REMEMBERED)
+        self._last_writer = BoundedMap[bytes, str](LAST_WRITERS_MAX)
 
-    def _prepare(self, node: str, attempts: Attempts) -> bool:
-        other_urls = set(attempts.candidates()) - attempts.postponed - {node}
+    def _prepare_attempt(self, node: str, attempts: RetryState) -> bool:
+        other_urls = set(attempts.candidates()) - attempts.postponed_urls - {node}
         alternatives = [url for url in other_urls if not self.nodes.is_avoided(url)]
         if alternatives and not self.nodes.is_healthy(node) and not self._check_readiness(node):
             return False
@@ -61,10 +61,10 @@ class BalancedClient(NodeClient):
 
     def _check_readiness(self, node: str) -> bool:
         """Return True if an address is ready and may be sent the key."""
-        if self._credential(self.nodes.current, "/") and not self._credential(node, "/"):
+        if self._auth_header(self.nodes.current_url, "/") and not self._auth_header(node, "/"):
             return False
         try:
-            response = self._send_probe(node, "/readyz", READY_S)
+            response = self._send_probe(node, "/readyz", READY_TIMEOUT_S)
         except NetworkError as error:
             self.fail_over(node, is_restarting=error.is_refused)
             return False
@@ -74,12 +74,12 @@ class BalancedClient(NodeClient):
         self._responded_at[node] = self.timing.now()
         return True
 
-    def _add_context(self, node: str, attempts: Attempts) -> bool:
+    def _add_context(self, node: str, attempts: RetryState) -> bool:
         """Make a write replace what a quorum has. Return False if the file cannot be read."""
         if attempts.is_outcome_unknown or _ORDERING_HEADERS & set(map(str.lower, attempts.headers)):
             return True
         self._probe(node)
-        headers = self._credential(node, attempts.path)
+        headers = self._auth_header(node, attempts.path)
         response = read_all(self._send(node, "HEAD", attempts.path, headers))
         if context := response.headers["X-Dynamo-Context"]:
             attempts.headers["X-Dynamo-Context"] = context

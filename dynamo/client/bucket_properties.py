@@ -5,22 +5,24 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Annotated, Any
 
-from dynamo.client.failure import WRONG_USE, Failure
-from dynamo.text.values import SIZE, Misread, describe_type, read_values
+from dynamo.client.failure import EXIT_USAGE, Failure
+from dynamo.text.values import SIZE, MalformedQuantity, describe_type, read_values
 
 
 def find_differences(properties: Mapping[str, Any], bucket: Mapping[str, Any]) -> list[str]:
     """Return the names of the properties for which `bucket` has another value."""
-    return [name for name in properties if _normalize(name, properties[name]) != bucket.get(name)]
+    return [
+        name for name in properties if _normalize_value(name, properties[name]) != bucket.get(name)
+    ]
 
 
-def _normalize(name: str, value: object) -> object:
+def _normalize_value(name: str, value: object) -> object:
     """Return a value in the form in which a node stores it."""
     if name == "conflicts" and value is None:
         return "siblings"
     number_type = Annotated[int, SIZE] if name == "max_bytes" else int
     try:
         parsed_value = read_values(value, describe_type(number_type))
-    except Misread as error:
-        raise Failure(f"{name}: {value!r} {error}.", WRONG_USE, "bad_properties") from None
+    except MalformedQuantity as error:
+        raise Failure(f"{name}: {value!r} {error}.", EXIT_USAGE, "bad_properties") from None
     return parsed_value.strip().lower() if isinstance(parsed_value, str) else parsed_value

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 
 import click
 
-_SAME = {"create": "make", "list": "ls", "revoke": "rm", "delete": "rm"}
+_ALIASES = {"create": "make", "list": "ls", "revoke": "rm", "delete": "rm"}
 """Aliases accepted within a command group."""
 
-_SIMILAR = {
+_SUGGESTIONS = {
     "delete": "rm",
     "get": "cp",
     "list": "ls",
@@ -25,14 +25,14 @@ class AliasGroup(click.Group):
     """A click group that also accepts aliases, such as `create` for `make`."""
 
     def get_command(self, ctx: click.Context, name: str) -> click.Command | None:
-        return super().get_command(ctx, _SAME.get(name, name))
+        return super().get_command(ctx, _ALIASES.get(name, name))
 
 
-def no_such_subcommand(name: str, command_names: Iterable[str]) -> str:
+def unknown_command_message(name: str, command_names: Iterable[str]) -> str:
     """Return the error message for an unknown subcommand, with a suggestion."""
     from difflib import get_close_matches
 
-    suggestion = _SIMILAR.get(name) or next(iter(get_close_matches(name, command_names, 1)), "")
+    suggestion = _SUGGESTIONS.get(name) or next(iter(get_close_matches(name, command_names, 1)), "")
     advice = (
         f"Did you mean `dynamo {suggestion}`?"
         if suggestion

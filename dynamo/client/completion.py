@@ -12,41 +12,41 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from dynamo.client.node_client import quoted
+from dynamo.client.node_client import quote_segment
 from dynamo.client.session import Session
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
-ANSWER_S = 0.15
+READ_TIMEOUT_S = 0.15
 NAMES_MAX = 100
-_HARMLESS = re.compile(r"[\w.+@%:=,/][\w.+@%:=,/-]*")
+_SHELL_SAFE = re.compile(r"[\w.+@%:=,/][\w.+@%:=,/-]*")
 
 
 def complete_member(
     ctx: click.Context, param: click.Parameter, incomplete: str
 ) -> list[CompletionItem[str]]:
     """Return the members whose names begin with `incomplete`."""
-    names = (member["name"] for member in _ask(ctx, "/v1/cluster", "members"))
-    return _items(names, incomplete)
+    names = (member["name"] for member in _fetch_entries(ctx, "/v1/cluster", "members"))
+    return _make_completions(names, incomplete)
 
 
 def complete_path(ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:
     """Return the buckets, folders and files whose names begin with `incomplete`."""
     if incomplete.startswith("s3://"):
         completions = complete_path(ctx, incomplete.removeprefix("s3://"))
-        return _items((f"s3://{item.value}" for item in completions), incomplete)
+        return _make_completions((f"s3://{item.value}" for item in completions), incomplete)
     if "/" not in incomplete:
-        buckets = _ask(ctx, "/v1/buckets", "buckets")
-        return _items((f"{bucket_info['name']}/" for bucket_info in buckets), incomplete)
+        buckets = _fetch_entries(ctx, "/v1/buckets", "buckets")
+        return _make_completions((f"{bucket_info['name']}/" for bucket_info in buckets), incomplete)
     bucket, _, prefix = incomplete.partition("/")
     if not bucket:
         return []
-    url = f"/v1/buckets/{quoted(bucket)}/objects"
-    query = f"?prefix={quoted(prefix)}&delimiter=/&limit={NAMES_MAX}"
-    files = _ask(ctx, url + query, "objects", "prefixes")
+    url = f"/v1/buckets/{quote_segment(bucket)}/objects"
+    query = f"?prefix={quote_segment(prefix)}&delimiter=/&limit={NAMES_MAX}"
+    files = _fetch_entries(ctx, url + query, "objects", "prefixes")
     keys = (entry if isinstance(entry, str) else entry["key"] for entry in files)
-    return _items((f"{bucket}/{key}" for key in keys), incomplete)
+    return _make_completions((f"{bucket}/{key}" for key in keys), incomplete)
 
 
 def complete_any_path(ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:
@@ -60,13 +60,13 @@ def complete_any_path(ctx: click.Context, incomplete: str) -> list[CompletionIte
     return [local_files, *complete_path(ctx, incomplete)]
 
 
-def _ask(ctx: click.Context, path: str, *fields: str) -> list[Any]:
+def _fetch_entries(ctx: click.Context, path: str, *fields: str) -> list[Any]:
     """GET `path` and concatenate the list `fields` of the response. Return [] on failure."""
     root = ctx.find_root()
     session = root.ensure_object(Session)
     session.node = ctx.params.get("node") or root.params.get("node") or session.node
     try:
-        response = session.client(ANSWER_S).look(path)
+        response = session.client(READ_TIMEOUT_S).get_once(path)
     except OSError:
         return []
     if response.status != 200:
@@ -74,11 +74,11 @@ def _ask(ctx: click.Context, path: str, *fields: str) -> list[Any]:
     return [entry for field in fields for entry in response.json()[field]]
 
 
-def _items(names: Iterable[str], incomplete: str) -> list[CompletionItem[str]]:
+def _make_completions(names: Iterable[str], incomplete: str) -> list[CompletionItem[str]]:
     from click.shell_completion import CompletionItem
 
     return [
         CompletionItem(name)
         for name in names
-        if name.startswith(incomplete) and _HARMLESS.fullmatch(name)
+        if name.startswith(incomplete) and _SHELL_SAFE.fullmatch(name)
     ]

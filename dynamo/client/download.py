@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Any
 from blake3 import blake3
 
 from dynamo.client.failure import Failure
-from dynamo.client.node_client import BLOCK, NodeClient, read_all
+from dynamo.client.node_client import BLOCK_BYTES, NodeClient, read_all
 from dynamo.client.paths import StoredPath
-from dynamo.text.phrases import format_count, moment, printable, size
+from dynamo.text.phrases import format_count, printable, render_size, render_time
 
 if TYPE_CHECKING:
     from dynamo.client.transport import StreamedResponse
 
-BREAKS_MAX = 100
+RESUMES_MAX = 100
 """The maximum number of times that a download is resumed."""
 
 _DIGEST = re.compile(r'"([0-9a-f]{64})"')
@@ -47,8 +47,8 @@ class Download:
         That error tells the user to choose one with `version_option`.
         """
         self._client = client
-        self._place = path
-        self._option = version_option
+        self._path = path
+        self._version_option = version_option
         self._target = path.url_with(version=version or None, r=r)
         self._response = self._open({"Range": byte_range} if byte_range else {})
         self.headers = self._response.headers
@@ -73,12 +73,12 @@ class Download:
         digest = blake3()
         while received_bytes < self.size:
             try:
-                block = self._response.read(min(BLOCK, self.size - received_bytes))
+                block = self._response.read(min(BLOCK_BYTES, self.size - received_bytes))
             except OSError:
                 block = b""
             if not block:
                 resumes += 1
-                if resumes > BREAKS_MAX:
+                if resumes > RESUMES_MAX:
                     raise Failure("The download failed because the connection was lost too often.")
                 self._client.fail_over(self._response.node)
                 self._resume_from(received_bytes)
@@ -106,23 +106,23 @@ class Download:
             return response
         error_response = read_all(response)
         if error_response.status == 300:
-            failure = self._client.failure(
-                error_response, self._siblings(error_response.json()["versions"])
+            failure = self._client.make_failure(
+                error_response, self._describe_siblings(error_response.json()["versions"])
             )
             failure.code = "siblings"
             raise failure
-        raise self._client.failure(error_response)
+        raise self._client.make_failure(error_response)
 
-    def _siblings(self, versions: list[dict[str, Any]]) -> str:
+    def _describe_siblings(self, versions: list[dict[str, Any]]) -> str:
         now = self._client.timing.wall()
         lines = [
             f"  {printable(version['id'])}  from {printable(version['node'])}, "
-            f"{moment(version['modified'], now)}, {size(version['size'])}"
+            f"{render_time(version['modified'], now)}, {render_size(version['size'])}"
             for version in versions
         ]
         return (
-            f"{self._place} has {format_count(len(versions), 'sibling')}, because clients wrote "
-            f"it at the same time. Choose one with {self._option}:\n" + "\n".join(lines)
+            f"{self._path} has {format_count(len(versions), 'sibling')}, because clients wrote "
+            f"it at the same time. Choose one with {self._version_option}:\n" + "\n".join(lines)
         )
 
 

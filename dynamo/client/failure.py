@@ -6,18 +6,24 @@ from typing import IO, Any
 
 import click
 
-NOT_DONE = 1
-WRONG_USE = 2
-NOT_THERE = 3
-NOT_ALLOWED = 4
-TRY_LATER = 75
+EXIT_FAILURE = 1
+EXIT_USAGE = 2
+EXIT_NOT_FOUND = 3
+EXIT_DENIED = 4
+EXIT_TEMPFAIL = 75
 """The status `EX_TEMPFAIL` of sysexits.h."""
 
-WARN = 10
-BAD = 11
+EXIT_WARNING = 10
+EXIT_CRITICAL = 11
 
-STATUSES = {400: WRONG_USE, 401: NOT_ALLOWED, 403: NOT_ALLOWED, 404: NOT_THERE, 503: TRY_LATER}
-"""Exit statuses by HTTP status. All other errors are `NOT_DONE`."""
+EXIT_STATUSES = {
+    400: EXIT_USAGE,
+    401: EXIT_DENIED,
+    403: EXIT_DENIED,
+    404: EXIT_NOT_FOUND,
+    503: EXIT_TEMPFAIL,
+}
+"""Exit statuses by HTTP status. All other errors are `EXIT_FAILURE`."""
 
 
 class Failure(click.ClickException):
@@ -26,7 +32,7 @@ class Failure(click.ClickException):
     def __init__(
         self,
         message: str,
-        exit_code: int = NOT_DONE,
+        exit_code: int = EXIT_FAILURE,
         code: str = "",
         *,
         document: bytes = b"",
@@ -46,7 +52,7 @@ class Failure(click.ClickException):
     @property
     def is_temporary(self) -> bool:
         """True if the cluster is unreachable or busy, so that a later attempt may succeed."""
-        return self.exit_code == TRY_LATER or self.code == "unreachable"
+        return self.exit_code == EXIT_TEMPFAIL or self.code == "unreachable"
 
     def add_advice(self, advice: str) -> None:
         """Append a sentence to the message."""

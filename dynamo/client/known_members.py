@@ -13,14 +13,14 @@ from typing import NamedTuple
 from dynamo.bounds import BoundedMap
 from dynamo.runtime.atomic_file import replace_file
 
-STARTS_MAX = 16
+CLUSTERS_MAX = 16
 """The maximum number of cache entries. The least recently updated one is evicted."""
 
 MEMBERS_MAX = 16
 FILE_BYTES_MAX = 256 * 1024
 
 
-class KnownCluster(NamedTuple):
+class CachedCluster(NamedTuple):
     """A cluster as it was last seen."""
 
     name: str
@@ -42,26 +42,26 @@ def member_cache_file() -> str | None:
     return os.path.join(state_dir, "dynamo", "members.json")
 
 
-class KnownMembers:
+class MemberCache:
     """The member cache at `path`, keyed by the URL through which each cluster was reached."""
 
     def __init__(self, path: str | None) -> None:
         self._path = path
 
-    def find(self, seed_url: str) -> KnownCluster | None:
+    def find(self, seed_url: str) -> CachedCluster | None:
         """Return the cached cluster that was reached through `seed_url` or has it as a member."""
         clusters = self._read()
         if seed_url in clusters:
             return clusters[seed_url]
         return next((cluster for cluster in clusters.values() if seed_url in cluster.members), None)
 
-    def remember(self, seed_url: str, cluster: KnownCluster) -> None:
+    def remember(self, seed_url: str, cluster: CachedCluster) -> None:
         """Cache the cluster reached through `seed_url`. Write errors are ignored."""
         trimmed_cluster = cluster._replace(members=cluster.members[:MEMBERS_MAX])
         clusters = self._read()
         if self._path is None or clusters.get(seed_url) == trimmed_cluster:
             return
-        recent_clusters = BoundedMap[str, KnownCluster](STARTS_MAX)
+        recent_clusters = BoundedMap[str, CachedCluster](CLUSTERS_MAX)
         recent_clusters.update([*clusters.items(), (seed_url, trimmed_cluster)])
         text = json.dumps(
             {url: cached_cluster._asdict() for url, cached_cluster in recent_clusters.items()},
@@ -71,14 +71,14 @@ class KnownMembers:
             os.makedirs(os.path.dirname(self._path), mode=0o700, exist_ok=True)
             replace_file(self._path, text.encode())
 
-    def _read(self) -> dict[str, KnownCluster]:
+    def _read(self) -> dict[str, CachedCluster]:
         if self._path is None:
             return {}
         try:
             with open(self._path, "rb") as file:
                 document = json.loads(file.read(FILE_BYTES_MAX))
             return {
-                str(url): KnownCluster(
+                str(url): CachedCluster(
                     str(fields["name"]), list(map(str, fields["members"])), fields["day"]
                 )
                 for url, fields in document.items()

@@ -16,13 +16,13 @@ from dynamo.client.balanced_nodes import BalancedNodes
 from dynamo.client.bucket_properties import find_differences
 from dynamo.client.derived_metadata import headers_for_update
 from dynamo.client.download import Download, FileReplaced
-from dynamo.client.failure import NOT_THERE, TRY_LATER, WRONG_USE, Failure
-from dynamo.client.login import check_credential, present_login, read_ca
-from dynamo.client.network_errors import Advice
-from dynamo.client.node_client import BLOCK, NodeAnswer, NodeClient, Timing, quoted
+from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_TEMPFAIL, EXIT_USAGE, Failure
+from dynamo.client.login import check_credential, effective_login, read_ca
+from dynamo.client.network_errors import ErrorAdvice
+from dynamo.client.node_client import BLOCK_BYTES, NodeAnswer, NodeClient, Timing, quote_segment
 from dynamo.client.node_list import node_url
 from dynamo.client.partition_aware import PartitionAwareClient
-from dynamo.client.paths import StoredPath, pages
+from dynamo.client.paths import StoredPath, list_pages
 from dynamo.client.request_headers import (
     format_range,
     metadata_headers,
@@ -55,7 +55,7 @@ RACES_MAX = 100
 BUCKET_CACHE_S = 10.0
 """How long `update` remembers whether a bucket keeps siblings."""
 
-_ADVICE = Advice(
+_ADVICE = ErrorAdvice(
     other_node="give the client more addresses.",
     first_node="",
     log_in="Set DYNAMO_KEY to ID.SECRET, or pass key= to the client.",
@@ -95,9 +95,9 @@ class Client:
             node_url(address)
             for address in ([addresses] if isinstance(addresses, str) else addresses)
         ]
-        login = present_login(urls[0] if urls else "")
+        login = effective_login(urls[0] if urls else "")
         if nodes == [] and not login.node:
-            raise Failure("The list of nodes is empty. Give at least one address.", WRONG_USE)
+            raise Failure("The list of nodes is empty. Give at least one address.", EXIT_USAGE)
         if key:
             login = login._replace(key=check_credential(key, "The key"), admin_token="")
         self._login = login._replace(ca=read_ca(os.fspath(ca))) if ca else login
@@ -105,7 +105,7 @@ class Client:
         self._timeout = timeout
         self._timing = timing
         self._is_partition_aware = partition_aware
-        self._by_process: dict[int, NodeClient] = {}
+        self._clients_by_pid: dict[int, NodeClient] = {}
         """After a fork, the parent's connections and locks must not be touched."""
         self._conflict_modes: dict[str, tuple[str, float]] = {}
 
@@ -117,7 +117,7 @@ class Client:
 
     def close(self) -> None:
         """Close the idle connections. A later request opens a new one."""
-        with self._cluster() as client:
+        with self._node_client() as client:
             client.close()
 
     def buckets(self) -> builtins.list[str]:
@@ -132,8 +132,8 @@ class Client:
         path = _bucket_path(bucket)
         response = self.request("GET", path, accept=(403, 404))
         if response.status != 200:
-            with self._cluster() as client:
-                client.ask("PUT", path, body=properties)
+            with self._node_client() as client:
+                client.request("PUT", path, body=properties)
         elif differences := find_differences(properties, response.json()):
             message = (
                 f"The bucket {bucket!r} exists with another value for {', '.join(differences)}."
@@ -182,8 +182,8 @@ class Client:
             query["limit"] = page_size
         if r is not None:
             query["r"] = r
-        with self._cluster() as client:
-            for response in pages(client, folder, deep=True, **query):
+        with self._node_client() as client:
+            for response in list_pages(client, folder, recursive=True, **query):
                 page = response.json()
                 entries: builtins.list[FileInfo | CommonPrefix]
                 entries = [*map(parse_entry, page["objects"]), *map(CommonPrefix, page["prefixes"])]
@@ -193,20 +193,20 @@ class Client:
         self, bucket: str, key: str, *, version: str | None = None, r: Quorum = None
     ) -> FileStat:
         """Describe a file without reading it. Raise `NotFound` if it does not exist."""
-        file = _file(bucket, key)
+        file = _file_path(bucket, key)
         sibling = version
-        with self._cluster() as client:
+        with self._node_client() as client:
             for _ in range(RACES_MAX):
-                head = _head(client, file.url_with(version=sibling, r=r))
+                head = _send_head(client, file.url_with(version=sibling, r=r))
                 if head is not None:
                     return parse_stat(key, head.headers)
                 # Only a GET has an error code or a list of siblings. This one transfers no content.
                 url = file.url_with(version=version, r=r)
-                response = client.ask("GET", url, headers={"If-None-Match": "*"})
+                response = client.request("GET", url, headers={"If-None-Match": "*"})
                 sibling = (
                     response.json()["versions"][0]["id"] if response.status == 300 else version
                 )
-        raise _contended(bucket, key)
+        raise _contention_error(bucket, key)
 
     def get(
         self, bucket: str, key: str, *, offset: int = 0, length: int | None = None, r: Quorum = None
@@ -215,15 +215,15 @@ class Client:
 
         `offset` and `length` select a byte range as in `stream`, of a file without siblings.
         """
-        file = _file(bucket, key)
+        file = _file_path(bucket, key)
         byte_range = format_range(offset, length)
-        with self._cluster() as client:
+        with self._node_client() as client:
             for _ in range(RACES_MAX):
                 with suppress(FileReplaced):
                     if byte_range:
                         return _read_range(client, file, byte_range, r)
-                    return _read(client, file, r)
-        raise _contended(bucket, key)
+                    return _read_siblings(client, file, r)
+        raise _contention_error(bucket, key)
 
     def stream(
         self,
@@ -240,13 +240,13 @@ class Client:
         Read at most `length` bytes from `offset` on. A negative offset counts from the end.
         Raise `Conflict` if the file has several siblings, unless `version` selects one.
         """
-        file = _file(bucket, key)
+        file = _file_path(bucket, key)
         byte_range = format_range(offset, length)
-        with self._cluster() as client:
+        with self._node_client() as client:
             try:
                 yield from Download(client, file, version, "version=", byte_range=byte_range, r=r)
             except FileReplaced:
-                raise _contended(bucket, key) from None
+                raise _contention_error(bucket, key) from None
 
     def put(
         self,
@@ -269,7 +269,7 @@ class Client:
         headers = write_headers(context, if_match, if_absent) | metadata_headers(metadata or {})
         if content_type:
             headers["Content-Type"] = content_type
-        return self._upload(_file(bucket, key).url_with(w=w), data, headers)
+        return self._upload(_file_path(bucket, key).url_with(w=w), data, headers)
 
     def delete(
         self,
@@ -281,7 +281,7 @@ class Client:
         w: Quorum = None,
     ) -> None:
         """Delete a file, if it exists. `context` and `if_match` work as in `put`."""
-        url = _file(bucket, key).url_with(w=w)
+        url = _file_path(bucket, key).url_with(w=w)
         with _accept_replaced():
             self.request("DELETE", url, None, write_headers(context, if_match))
 
@@ -290,8 +290,8 @@ class Client:
     ) -> str:
         """Return a URL with which anyone can read or write one file, for up to 7 days."""
         link = {"bucket": bucket, "key": key, "method": method, "seconds": seconds}
-        with self._cluster() as client:
-            return str(client.ask("POST", "/v1/links", body=link).json()["url"])
+        with self._node_client() as client:
+            return str(client.request("POST", "/v1/links", body=link).json()["url"])
 
     def update(
         self,
@@ -338,13 +338,13 @@ class Client:
             else:
                 headers |= write_headers(None, etag, if_absent=not etag)
             try:
-                self._replace_content(_file(bucket, key), data, headers, r, w)
+                self._replace_content(_file_path(bucket, key), data, headers, r, w)
                 return new_content
             except Failure as failure:
                 if failure.code not in ("precondition_failed", "no_such_file", "too_many_versions"):
                     raise
             self._timing.sleep(secrets.randbelow(10 * (attempt + 1)) / 1000)
-        raise _contended(bucket, key)
+        raise _contention_error(bucket, key)
 
     def request(
         self,
@@ -361,10 +361,12 @@ class Client:
         effect is not repeated.
         """
         if not path.startswith("/") or "#" in path:
-            raise Failure(f"The path {path!r} must begin with / and be percent-encoded.", WRONG_USE)
+            raise Failure(
+                f"The path {path!r} must begin with / and be percent-encoded.", EXIT_USAGE
+            )
         length_header = {} if body is None else {"Content-Length": str(len(body))}
-        with self._cluster() as client:
-            return client.ask(
+        with self._node_client() as client:
+            return client.request(
                 method,
                 path,
                 blocks=None if body is None else lambda: (body,),
@@ -374,8 +376,8 @@ class Client:
             )
 
     def _upload(self, url: str, data: object, headers: Mapping[str, str]) -> PutResult:
-        with _accept_replaced(), self._cluster() as client:
-            receipt = upload_file(client, _readable(data), url, lambda _: None, headers).json()
+        with _accept_replaced(), self._node_client() as client:
+            receipt = upload_file(client, _as_readable(data), url, lambda _: None, headers).json()
             return PutResult(receipt["id"], receipt["etag"], receipt["size"])
         return PutResult("", "", 0, is_replaced=True)
 
@@ -399,11 +401,13 @@ class Client:
         return mode
 
     @contextmanager
-    def _cluster(self) -> Iterator[NodeClient]:
+    def _node_client(self) -> Iterator[NodeClient]:
         """Provide this process's `NodeClient`, and raise its failures as their specific classes."""
         pid = os.getpid()
         try:
-            yield self._by_process.get(pid) or self._by_process.setdefault(pid, self._new_client())
+            yield self._clients_by_pid.get(pid) or self._clients_by_pid.setdefault(
+                pid, self._new_client()
+            )
         except Failure as error:
             if type(error) is Failure and error.code in _ERRORS:
                 raise _ERRORS[error.code](error.message, error.exit_code, error.code) from None
@@ -415,10 +419,10 @@ class Client:
         return factory(nodes, self._timing, self._login, timeout_s=self._timeout, advice=_ADVICE)
 
 
-def _head(client: NodeClient, url: str) -> NodeAnswer | None:
+def _send_head(client: NodeClient, url: str) -> NodeAnswer | None:
     """Return the response to a HEAD request if its status is 200."""
     try:
-        response = client.ask("HEAD", url)
+        response = client.request("HEAD", url)
     except Failure as failure:
         if failure.ends_all or failure.code:
             raise
@@ -432,13 +436,13 @@ def _read_range(client: NodeClient, file: StoredPath, byte_range: str, r: Quorum
     return FetchedFile((sibling,), download.headers.get("X-Dynamo-Context", ""))
 
 
-def _read(client: NodeClient, file: StoredPath, r: Quorum) -> FetchedFile:
+def _read_siblings(client: NodeClient, file: StoredPath, r: Quorum) -> FetchedFile:
     """Return a file with all its siblings. Raise `FileReplaced` if one is replaced meanwhile."""
-    response = _get(client, file.url_with(r=r))
+    response = _send_get(client, file.url_with(r=r))
     context = response.headers.get("X-Dynamo-Context", "")
     if response.status == 404:
-        failure = client.failure(response)
-        not_found = NotFound(failure.message, NOT_THERE, failure.code)
+        failure = client.make_failure(response)
+        not_found = NotFound(failure.message, EXIT_NOT_FOUND, failure.code)
         not_found.context = context
         raise not_found if failure.code in _ERRORS else failure
     if response.status == 200:
@@ -447,7 +451,7 @@ def _read(client: NodeClient, file: StoredPath, r: Quorum) -> FetchedFile:
         return FetchedFile(parse_multipart(response.body, boundary), context)
     # Nodes before release 0.5.0 only list the siblings.
     parts = [
-        _get(client, file.url_with(version=version["id"], r=r))
+        _send_get(client, file.url_with(version=version["id"], r=r))
         for version in response.json()["versions"]
     ]
     if any(part.status != 200 for part in parts):
@@ -455,13 +459,13 @@ def _read(client: NodeClient, file: StoredPath, r: Quorum) -> FetchedFile:
     return FetchedFile(tuple(parse_sibling(part.headers, part.body) for part in parts), context)
 
 
-def _get(client: NodeClient, url: str) -> NodeAnswer:
+def _send_get(client: NodeClient, url: str) -> NodeAnswer:
     headers = {"Accept": "multipart/mixed, */*;q=0.5"}
     response = client.exchange(
         "GET", url, headers, lambda stream: NodeAnswer(stream.status, stream.headers, stream.read())
     )
     if response.status not in (200, 300, 404):
-        raise client.failure(response)
+        raise client.make_failure(response)
     return response
 
 
@@ -478,10 +482,10 @@ def _accept_replaced() -> Iterator[None]:
 def _read_bytes(data: object) -> bytes:
     if isinstance(data, bytes):
         return data
-    return b"".join(iter(partial(_readable(data).read, BLOCK), b""))
+    return b"".join(iter(partial(_as_readable(data).read, BLOCK_BYTES), b""))
 
 
-def _readable(data: Any) -> Readable:
+def _as_readable(data: Any) -> Readable:
     if isinstance(data, bytes | bytearray | memoryview):
         return BytesIO(data)
     if not isinstance(data, str | TextIOBase | Mapping):
@@ -493,13 +497,13 @@ def _readable(data: Any) -> Readable:
 
 
 def _bucket_path(bucket: str) -> str:
-    return f"/v1/buckets/{quoted(require_value(bucket, 'bucket'))}"
+    return f"/v1/buckets/{quote_segment(require_value(bucket, 'bucket'))}"
 
 
-def _file(bucket: str, key: str) -> StoredPath:
+def _file_path(bucket: str, key: str) -> StoredPath:
     return StoredPath(require_value(bucket, "bucket"), require_value(key, "key"))
 
 
-def _contended(bucket: str, key: str) -> Failure:
+def _contention_error(bucket: str, key: str) -> Failure:
     message = f"Other clients changed {StoredPath(bucket, key)} during the request. Try again."
-    return Failure(message, TRY_LATER, "contended")
+    return Failure(message, EXIT_TEMPFAIL, "contended")

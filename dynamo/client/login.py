@@ -19,18 +19,18 @@ from ssl import PROTOCOL_TLS_CLIENT, SSLContext, SSLError, create_default_contex
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_list import is_loopback
 from dynamo.runtime.atomic_file import replace_file
 from dynamo.runtime.paths import exists
-from dynamo.text.credentials import tidy_key
-from dynamo.text.decoding import MARK, decode_text
+from dynamo.text.credentials import normalize_key
+from dynamo.text.decoding import BOM, decode_text
 from dynamo.text.pem import read_certificates
 
 FILE_BYTES_MAX = 1024 * 1024
-REPLACED = ".replaced"
+BACKUP_SUFFIX = ".replaced"
 
-_FOR_ADMIN = (
+_ADMIN_SEGMENTS = (
     "deleted-buckets",
     "cluster",
     "problems",
@@ -86,7 +86,7 @@ class Login(NamedTuple):
         candidates = [self.admin_token, self.key]
         return [
             credential
-            for credential in (candidates if _is_for_admin(path) else reversed(candidates))
+            for credential in (candidates if _is_admin_path(path) else reversed(candidates))
             if credential
         ]
 
@@ -98,10 +98,10 @@ class Login(NamedTuple):
 NO_LOGIN = Login()
 
 
-def _is_for_admin(path: str) -> bool:
+def _is_admin_path(path: str) -> bool:
     segments = path.partition("?")[0].split("/")[2:]
     return (
-        segments[:1] in ([segment] for segment in _FOR_ADMIN)
+        segments[:1] in ([segment] for segment in _ADMIN_SEGMENTS)
         or segments in (["ring"], ["ring", "plan"])
         or (segments[:1] == ["buckets"] and segments[2:3] == ["keys"])
     )
@@ -120,7 +120,7 @@ def _tls_context(ca: str, cluster_ca: str) -> SSLContext:
         raise Failure(
             "The certificate authority is damaged. Copy secrets/ca.pem from a node's data "
             "directory again.",
-            WRONG_USE,
+            EXIT_USAGE,
         ) from None
     return context
 
@@ -156,7 +156,7 @@ def store_login(login: Login | None) -> None:
         raise Failure("This user has no home directory. Set DYNAMO_KEY instead.")
     try:
         if login is None:
-            for file_path in filter(exists, (path, path + REPLACED)):
+            for file_path in filter(exists, (path, path + BACKUP_SUFFIX)):
                 os.unlink(file_path)
             return
         os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
@@ -165,23 +165,23 @@ def store_login(login: Login | None) -> None:
         raise Failure(f"{path} cannot be written: {error.strerror}.") from None
 
 
-def set_login_aside() -> str:
+def back_up_login() -> str:
     """Back up the login file, which may hold the only copy of a key. Return the new path."""
     path = str(login_file())
-    os.replace(path, path + REPLACED)
-    return path + REPLACED
+    os.replace(path, path + BACKUP_SUFFIX)
+    return path + BACKUP_SUFFIX
 
 
-def present_login(node: str) -> Login:
+def effective_login(node: str) -> Login:
     """Return the effective login for `node`, or for the default node if it is "".
 
     Stored credentials are sent only to the stored node, or over TLS verified by the stored CA.
     """
     env_login = Login(
         node,
-        read_variable("DYNAMO_KEY"),
-        read_variable("DYNAMO_ADMIN_TOKEN"),
-        _read_ca(os.environ.get("DYNAMO_CA", "")),
+        read_env_credential("DYNAMO_KEY"),
+        read_env_credential("DYNAMO_ADMIN_TOKEN"),
+        _read_optional_ca(os.environ.get("DYNAMO_CA", "")),
     )
     stored_login = read_login()
     is_verified = stored_login.ca and urlsplit(node).scheme == "https"
@@ -197,34 +197,34 @@ def present_login(node: str) -> Login:
     )
 
 
-def read_variable(name: str) -> str:
+def read_env_credential(name: str) -> str:
     """Return the credential in an environment variable, or ""."""
     return check_credential(os.environ.get(name, ""), name)
 
 
 def check_credential(credential: str, source: str) -> str:
     """Return a credential without surrounding whitespace. Raise `Failure` if it is malformed."""
-    credential = credential.strip().removeprefix(MARK)
+    credential = credential.strip().removeprefix(BOM)
     if not credential.isprintable() or max(credential, default="") > "\xff":
         raise Failure(
             f"{source} has a character that is invalid in a key or token, such as a curly quote "
             "or a line break. Copy it again.",
-            WRONG_USE,
+            EXIT_USAGE,
         )
-    return tidy_key(credential)
+    return normalize_key(credential)
 
 
-def read_piped() -> str:
+def read_piped_line() -> str:
     """Read one line from standard input, accepting a byte order mark and UTF-16."""
     line = sys.stdin.buffer.readline(FILE_BYTES_MAX)
     # In UTF-16, the end of a line has a second byte.
     for data in (line, line + b"\0"):
         with suppress(ValueError):
             return decode_text(data).strip()
-    raise Failure("The standard input is not UTF-8. Pass only the secret.", WRONG_USE)
+    raise Failure("The standard input is not UTF-8. Pass only the secret.", EXIT_USAGE)
 
 
-def _read_ca(path: str) -> str:
+def _read_optional_ca(path: str) -> str:
     return read_ca(path) if path else ""
 
 
@@ -234,6 +234,6 @@ def read_ca(path: str) -> str:
         with open(path, "rb") as file:
             return read_certificates(file.read(FILE_BYTES_MAX))
     except OSError as error:
-        raise Failure(f"{path} cannot be read: {error.strerror}.", WRONG_USE) from None
+        raise Failure(f"{path} cannot be read: {error.strerror}.", EXIT_USAGE) from None
     except ValueError as error:
-        raise Failure(f"The certificate authority {path} {error}.", WRONG_USE) from None
+        raise Failure(f"The certificate authority {path} {error}.", EXIT_USAGE) from None

@@ -21,10 +21,10 @@ class MetadataResponse(HTTPResponse):
     def __init__(self, prefix: bytes, *args: Any, **options: Any) -> None:
         """`prefix` is the part of the status line that has already been read from the socket."""
         super().__init__(*args, **options)
-        self._start = prefix
+        self._prefix = prefix
 
     def begin(self) -> None:
-        header_filter = _MetadataFilter(self.fp, self._start)
+        header_filter = _MetadataFilter(self.fp, self._prefix)
         self.fp = cast(BufferedReader, header_filter)
         try:
             super().begin()
@@ -42,14 +42,14 @@ class _MetadataFilter:
     """Reads the lines of a response's head, and sets the metadata aside."""
 
     def __init__(self, stream: BufferedReader, prefix: bytes) -> None:
-        self._start = prefix
+        self._prefix = prefix
         self.stream = stream
         self.metadata = bytearray()
 
     def readline(self, size: int = -1) -> bytes:
         while True:
-            line = self._start + self.stream.readline(size)
-            self._start = b""
+            line = self._prefix + self.stream.readline(size)
+            self._prefix = b""
             is_full = len(self.metadata) + len(line) > METADATA_BYTES_MAX
             if is_full or not line.lower().startswith(_PREFIX):
                 return line

@@ -9,14 +9,14 @@ from ssl import SSLCertVerificationError, SSLEOFError, SSLError, SSLZeroReturnEr
 from typing import NamedTuple
 
 from dynamo.client.failure import Failure
-from dynamo.client.node_list import short
+from dynamo.client.node_list import display_url
 
-WRONG_TIME = (9, 10)
-WRONG_NAME = (62, 64)
+VALIDITY_ERRORS = (9, 10)
+HOST_NAME_ERRORS = (62, 64)
 """OpenSSL verification codes for an invalid validity period and for a host name mismatch."""
 
 
-class Advice(NamedTuple):
+class ErrorAdvice(NamedTuple):
     """The remedies in error messages, which differ between the command line and a program."""
 
     other_node: str
@@ -26,7 +26,7 @@ class Advice(NamedTuple):
     trust: str
 
 
-COMMAND_ADVICE = Advice(
+COMMAND_ADVICE = ErrorAdvice(
     other_node="specify another one with --node.",
     first_node=" If this machine has no node yet, `dynamo init` creates one.",
     log_in="Log in with `dynamo login`.",
@@ -52,7 +52,7 @@ class NetworkError(OSError):
     """A failed attempt. `is_sent` is False only if the server cannot have received the request."""
 
     def __init__(self, cause: BaseException, *, is_sent: bool) -> None:
-        super().__init__(_describe(cause))
+        super().__init__(_describe_cause(cause))
         self.cause = cause
         self.is_sent = is_sent
         # A node that exits during a handshake or response also causes a TLS error.
@@ -65,7 +65,7 @@ class NetworkError(OSError):
 
 
 def explain_outage(
-    errors: Mapping[str, NetworkError], advice: Advice, is_first_use: bool
+    errors: Mapping[str, NetworkError], advice: ErrorAdvice, is_first_use: bool
 ) -> Failure:
     """Combine the last error of each address. On first use, there may be no local node yet."""
     nodes_by_error: dict[str, list[str]] = {}
@@ -73,9 +73,9 @@ def explain_outage(
     action = "Start it" if len(errors) == 1 else "Start one of them"
     for node, error in errors.items():
         if error.is_untrusted:
-            tls_message = tls_message or _explain_handshake(short(node), error.cause, advice)
+            tls_message = tls_message or _explain_handshake(display_url(node), error.cause, advice)
         else:
-            nodes_by_error.setdefault(str(error), []).append(short(node))
+            nodes_by_error.setdefault(str(error), []).append(display_url(node))
         if error.is_wrong_address:
             action = "Check the address"
     if not nodes_by_error:
@@ -87,16 +87,16 @@ def explain_outage(
     return Unreachable(f"No node responds at {addresses}.", f"{remedy} {tls_message}".rstrip())
 
 
-def _explain_handshake(address: str, error: BaseException, advice: Advice) -> str:
+def _explain_handshake(address: str, error: BaseException, advice: ErrorAdvice) -> str:
     if not isinstance(error, SSLCertVerificationError):
         http_url = address.replace("https://", "http://")
         message = f"{address} does not use TLS. A node without a certificate is at {http_url}."
-    elif error.verify_code in WRONG_NAME:
+    elif error.verify_code in HOST_NAME_ERRORS:
         message = (
             f"The certificate of {address} is for another host name. Use the address in the "
             "node's advertise.api, or add this name to its advertise.names."
         )
-    elif error.verify_code in WRONG_TIME:
+    elif error.verify_code in VALIDITY_ERRORS:
         message = (
             f"The certificate of {address} has expired or is not valid yet. Check the clocks of "
             "both machines. If they are right, renew the certificate."
@@ -110,7 +110,7 @@ def _explain_handshake(address: str, error: BaseException, advice: Advice) -> st
     return message
 
 
-def _describe(error: BaseException) -> str:
+def _describe_cause(error: BaseException) -> str:
     if isinstance(error, TimeoutError):
         return "timed out"
     if isinstance(error, gaierror):

@@ -18,12 +18,12 @@ from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from urllib.parse import quote, urlencode
 
-from dynamo.client.attempts import Attempts
-from dynamo.client.failure import NOT_DONE, STATUSES, TRY_LATER, Failure
+from dynamo.client.attempts import RetryState
+from dynamo.client.failure import EXIT_FAILURE, EXIT_STATUSES, EXIT_TEMPFAIL, Failure
 from dynamo.client.login import NO_LOGIN, Login
-from dynamo.client.network_errors import COMMAND_ADVICE, Advice, NetworkError, explain_outage
-from dynamo.client.node_list import NodeList, short
-from dynamo.client.queue_wait import CHECK_S, QueueWait
+from dynamo.client.network_errors import COMMAND_ADVICE, ErrorAdvice, NetworkError, explain_outage
+from dynamo.client.node_list import NodeList, display_url
+from dynamo.client.queue_wait import CHECK_INTERVAL_S, QueueWait
 from dynamo.text.phrases import printable
 
 if TYPE_CHECKING:
@@ -31,25 +31,25 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-ANSWER_S = 15.0
+READ_TIMEOUT_S = 15.0
 """The read timeout for a silent node. A busy one gets `QUEUE_S` more."""
 
-PROBE_S = 3.0
+PROBE_TIMEOUT_S = 3.0
 """The timeout of a cheap request that detects a frozen node before the real one is sent."""
 
 PROBE_AFTER_S = 10.0
 """An address is probed unless it has responded within this time."""
 
-BLOCK = 256 * 1024
+BLOCK_BYTES = 256 * 1024
 BODY_BYTES_MAX = 1024**3
 
-_ENDS_ALL = ("no_such_bucket", "storage_full")
+_FATAL_CODES = ("no_such_bucket", "storage_full")
 """Error codes that would fail every remaining file of a copy."""
 
 _UNKNOWN_OUTCOME = "The request may have been carried out. Check that before you repeat it."
 
-Read = Callable[["StreamedResponse"], T]
-Blocks = Callable[[], Iterable[bytes]]
+ResponseReader = Callable[["StreamedResponse"], T]
+BodyFactory = Callable[[], Iterable[bytes]]
 
 
 class Timing(NamedTuple):
@@ -94,8 +94,8 @@ class NodeClient:
         login: Login = NO_LOGIN,
         *,
         keep_errors: bool = False,
-        answer_s: float = ANSWER_S,
-        advice: Advice = COMMAND_ADVICE,
+        read_timeout_s: float = READ_TIMEOUT_S,
+        advice: ErrorAdvice = COMMAND_ADVICE,
     ) -> None:
         """`keep_errors` attaches response bodies to failures."""
         # Imported lazily, so that help and local commands start without urllib3.
@@ -106,22 +106,22 @@ class NodeClient:
         self._login = login
         self._advice = advice
         self._keep_errors = keep_errors
-        self._answer_s = answer_s
-        self._waits_for_queue = answer_s >= ANSWER_S
+        self._read_timeout_s = read_timeout_s
+        self._waits_for_queue = read_timeout_s >= READ_TIMEOUT_S
         self._checked_at: dict[str, float] = {}
         self._pools = ConnectionPools(login, nodes.cluster_host, nodes.cluster_ca)
         self._responded_at: dict[str, float] = {}
-        self._thread = threading.local()
+        self._thread_state = threading.local()
         """The `node` and `attempts` of the calling thread's last request, for `make_failure`."""
 
-    def ask(
+    def request(
         self,
         method: str,
         path: str,
         query: Mapping[str, str | int] | None = None,
         *,
         body: Any = None,
-        blocks: Blocks | None = None,
+        blocks: BodyFactory | None = None,
         headers: Mapping[str, str] | None = None,
         accept: tuple[int, ...] = (),
         repeat: bool = True,
@@ -147,49 +147,49 @@ class NodeClient:
             blocks = lambda: (data,)  # noqa: E731
         target = f"{path}?{urlencode(query, quote_via=quote)}" if query else path
         response = self.exchange(
-            method, target, request_headers, read_all, blocks, repeat=repeat, is_new=is_new_key
+            method, target, request_headers, read_all, blocks, repeat=repeat, is_new_key=is_new_key
         )
-        is_denied = response.status == 403 and _field(response, "code") == "access_denied"
-        if is_denied and self._credential(self._last_node, target, 1):
+        is_denied = response.status == 403 and _json_field(response, "code") == "access_denied"
+        if is_denied and self._auth_header(self._last_node, target, 1):
             response = self.exchange(
-                method, target, request_headers, read_all, blocks, repeat=repeat, credential=1
+                method, target, request_headers, read_all, blocks, repeat=repeat, credential_index=1
             )
         if response.status > 300 and response.status not in (304, *accept):
-            failure = self.failure(response)
+            failure = self.make_failure(response)
             raise failure if repeat else _warn_of_outcome(failure)
         return response
 
-    def cluster(self) -> NodeAnswer:
+    def fetch_cluster(self) -> NodeAnswer:
         """Fetch `/v1/cluster`, and cache its members for failover."""
-        self.nodes.wants_members = False
-        response = self.ask("GET", "/v1/cluster", accept=(404,))
+        self.nodes.needs_members = False
+        response = self.request("GET", "/v1/cluster", accept=(404,))
         if response.status == 404:
             raise Failure(
-                f"{short(self.nodes.current)} is not the API port of a node. Use listen.api from "
-                "the node's configuration.",
+                f"{display_url(self.nodes.current_url)} is not the API port of a node. Use "
+                "listen.api from the node's configuration.",
                 ends_all=True,
             )
-        self.nodes.learn(response.json())
+        self.nodes.learn_members(response.json())
         return response
 
-    def look(self, path: str) -> NodeAnswer:
+    def get_once(self, path: str) -> NodeAnswer:
         """Send one GET without retries. Raise `NetworkError` if there is no response."""
-        node = self._thread.node = self.nodes.current
+        node = self._thread_state.node = self.nodes.current_url
         self._probe(node)
-        headers = self._credential(node, path)
-        return read_all(self._pools.send(node, "GET", path, headers, None, self._answer_s))
+        headers = self._auth_header(node, path)
+        return read_all(self._pools.send(node, "GET", path, headers, None, self._read_timeout_s))
 
     def exchange(
         self,
         method: str,
         target: str,
         headers: Mapping[str, str],
-        read: Read[T],
-        blocks: Blocks | None = None,
+        read: ResponseReader[T],
+        blocks: BodyFactory | None = None,
         *,
         repeat: bool = True,
-        credential: int = 0,
-        is_new: bool = False,
+        credential_index: int = 0,
+        is_new_key: bool = False,
     ) -> T:
         """Send a request with retries and failover, and return `read(response)`.
 
@@ -197,32 +197,35 @@ class NodeClient:
         the body uses chunked transfer encoding. `credential_index` selects one of the login's.
         `is_new_key` states that the request's idempotency key has never been sent.
         """
-        if self.nodes.wants_members:
+        if self.nodes.needs_members:
             self._discover_members()
         path = target.partition("?")[0]
-        attempts = Attempts(method, path, headers, self.nodes, self._find_owners(path))
-        self._thread.attempts = attempts
+        attempts = RetryState(method, path, headers, self.nodes, self._find_owners(path))
+        self._thread_state.attempts = attempts
         while candidates := attempts.candidates() or attempts.begin_round(self.timing.sleep):
-            node = self._thread.node = self.nodes.choose(candidates)
+            node = self._thread_state.node = self.nodes.choose(candidates)
             is_reused = node in self._responded_at
             is_probed = False
             try:
-                if not self._prepare(node, attempts):
-                    attempts.postponed.add(node)
+                if not self._prepare_attempt(node, attempts):
+                    attempts.postponed_urls.add(node)
                     continue
                 # After a probe, the server is not about to close the connection as idle.
                 self._probe(node, is_forced=not repeat)
                 is_probed = True
-                request_headers = {**self._credential(node, target, credential), **attempts.headers}
-                if is_new and not attempts.has_failed and self.nodes.is_discovered(node):
+                request_headers = {
+                    **self._auth_header(node, target, credential_index),
+                    **attempts.headers,
+                }
+                if is_new_key and not attempts.has_failed and self.nodes.is_discovered(node):
                     _mark_first_attempt(request_headers)
                 response = self._send(
                     node, method, target, request_headers, blocks() if blocks else None
                 )
-                if self._is_final(attempts, response, repeat):
+                if self._accept_response(attempts, response, repeat):
                     return read(response)
             except NetworkError as error:
-                self._note_error(attempts, node, error, is_probed, is_reused)
+                self._record_error(attempts, node, error, is_probed, is_reused)
                 if attempts.is_outcome_unknown and not repeat:
                     raise _lost_connection(error) from None
             except BodyConsumed as consumed_error:
@@ -231,34 +234,34 @@ class NodeClient:
             if attempts.is_outcome_unknown and not repeat:
                 break
         attempts.avoid_refusers()
-        raise self._give_up(attempts, repeat)
+        raise self._final_failure(attempts, repeat)
 
-    def failure(self, response: NodeAnswer, message: str = "") -> Failure:
+    def make_failure(self, response: NodeAnswer, message: str = "") -> Failure:
         """Convert an error response to a `Failure`. `message` overrides its message."""
-        detail = message or _field(response, "detail")
-        code = _field(response, "code") or _field(response, "error")
+        detail = message or _json_field(response, "detail")
+        code = _json_field(response, "code") or _json_field(response, "error")
         if not detail:
-            detail = f"{short(self._last_node)} responded with status {response.status}."
+            detail = f"{display_url(self._last_node)} responded with status {response.status}."
             if response.status < 500:
                 detail += " Is this listen.api of a node, and not its S3 or cluster port?"
         if code == "no_credentials" and not message:
             node = self._last_node
             if self._login.has_credentials and not self._login.credentials(node, "/"):
-                advice = self._advice.use_tls.format(node=short(node))
+                advice = self._advice.use_tls.format(node=display_url(node))
                 detail += f" Your credential is only sent over TLS. {advice}"
             else:
                 detail += f" {self._advice.log_in}"
-        status = STATUSES.get(response.status, NOT_DONE)
+        status = EXIT_STATUSES.get(response.status, EXIT_FAILURE)
         if code == "digest_mismatch":
-            status = NOT_DONE
-        attempts = getattr(self._thread, "attempts", None)
+            status = EXIT_FAILURE
+        attempts = getattr(self._thread_state, "attempts", None)
         is_rejected = response.status < 500 or response.headers["X-Dynamo-Outcome"] == "rejected"
         return Failure(
             detail if message else printable(detail),
             status,
             code,
             document=response.body if self._keep_errors else b"",
-            ends_all=code in _ENDS_ALL,
+            ends_all=code in _FATAL_CODES,
             is_outcome_unknown=not is_rejected or bool(attempts and attempts.is_outcome_unknown),
         )
 
@@ -273,7 +276,7 @@ class NodeClient:
     def check_health(self, node: str, timeout_s: float) -> float:
         """Return when an address last responded. All waiting threads share one health check."""
         now = self.timing.now()
-        if timeout_s > 0 and now >= self._checked_at.get(node, -inf) + CHECK_S:
+        if timeout_s > 0 and now >= self._checked_at.get(node, -inf) + CHECK_INTERVAL_S:
             self._checked_at[node] = now
             with suppress(NetworkError):
                 if self._send_probe(node, "/healthz", timeout_s).status < 500:
@@ -286,13 +289,13 @@ class NodeClient:
 
     @property
     def _last_node(self) -> str:
-        return getattr(self._thread, "node", self.nodes.current)
+        return getattr(self._thread_state, "node", self.nodes.current_url)
 
     def _find_owners(self, path: str) -> list[str]:
         """Return the addresses to prefer for a path. `PartitionAwareClient` overrides this."""
         return []
 
-    def _prepare(self, node: str, attempts: Attempts) -> bool:
+    def _prepare_attempt(self, node: str, attempts: RetryState) -> bool:
         """Return False to try the other addresses first. `BalancedClient` overrides this."""
         return True
 
@@ -305,15 +308,15 @@ class NodeClient:
         body: Iterable[bytes] | None = None,
     ) -> StreamedResponse:
         """Send a request once. It waits for the node's queue, unless that has failed before."""
-        may_wait = self._waits_for_queue and not self._thread.attempts.has_queue_timeout
+        may_wait = self._waits_for_queue and not self._thread_state.attempts.has_queue_timeout
         wait = QueueWait(self, node, self.timing.now) if may_wait else None
-        response = self._pools.send(node, method, target, headers, body, self._answer_s, wait)
+        response = self._pools.send(node, method, target, headers, body, self._read_timeout_s, wait)
         self._responded_at[node] = self.timing.now()
         return response
 
     def _send_probe(self, node: str, path: str, timeout_s: float) -> NodeAnswer:
         headers = {"Accept": "application/json"}
-        timeout_s = min(timeout_s, self._answer_s)
+        timeout_s = min(timeout_s, self._read_timeout_s)
         return read_all(self._pools.send(node, "GET", path, headers, None, timeout_s))
 
     def _discover_members(self) -> None:
@@ -322,20 +325,20 @@ class NodeClient:
             if self._login.key and not self._login.admin_token:
                 self._discover_nodes()
             else:
-                self.cluster()
+                self.fetch_cluster()
         except Failure as failure:
             if failure.ends_all:
                 raise  # No node responds.
 
     def _discover_nodes(self) -> None:
         """Discover nodes through `/v1/access`, which needs no admin token."""
-        self.nodes.wants_members = False
-        response = self.ask("GET", "/v1/access", accept=(404,))
+        self.nodes.needs_members = False
+        response = self.request("GET", "/v1/access", accept=(404,))
         if response.status == 404:
-            self.cluster()
+            self.fetch_cluster()
         self.nodes.learn_addresses(response.json())
 
-    def _credential(self, node: str, target: str, index: int = 0) -> dict[str, str]:
+    def _auth_header(self, node: str, target: str, index: int = 0) -> dict[str, str]:
         """Return the header with the user's credential for a request, if there is one."""
         credentials = self._login.credentials(node, target)
         return {"Authorization": f"Bearer {credentials[index]}"} if len(credentials) > index else {}
@@ -344,40 +347,46 @@ class NodeClient:
         """Raise `NetworkError` if a node is unresponsive or in a different cluster."""
         expected_cluster = self.nodes.expected_cluster(node)
         is_recent = self.timing.now() - self._responded_at.get(node, -inf) < PROBE_AFTER_S
-        if not is_forced and (is_recent or (self._answer_s <= PROBE_S and not expected_cluster)):
+        if not is_forced and (
+            is_recent or (self._read_timeout_s <= PROBE_TIMEOUT_S and not expected_cluster)
+        ):
             return
-        response = self._send_probe(node, "/", PROBE_S)
+        response = self._send_probe(node, "/", PROBE_TIMEOUT_S)
         if not expected_cluster or node.startswith("https:"):
             return  # The TLS certificate has already authenticated the node.
         # A node that requires keys hides its cluster name. If it belongs to another cluster, it
         # will reject the user's key.
-        hides_cluster = _field(response, "service") == "dynamo" and not _field(response, "cluster")
+        hides_cluster = _json_field(response, "service") == "dynamo" and not _json_field(
+            response, "cluster"
+        )
         if not (hides_cluster and self._login.has_credentials) and (
-            _field(response, "cluster") != expected_cluster
+            _json_field(response, "cluster") != expected_cluster
         ):
             raise NetworkError(
                 OSError(f"it is no longer in the cluster {expected_cluster}"), is_sent=False
             )
 
-    def _is_final(self, attempts: Attempts, response: StreamedResponse, repeat: bool) -> bool:
+    def _accept_response(
+        self, attempts: RetryState, response: StreamedResponse, repeat: bool
+    ) -> bool:
         """Return True if a response ends its request. Otherwise record it in `attempts`."""
         if response.status == 503 or (repeat and _is_gateway_error(response)):
-            refusal = self.failure(read_all(response))
-            refusal.exit_code = TRY_LATER  # type: ignore[misc]
+            refusal = self.make_failure(read_all(response))
+            refusal.exit_code = EXIT_TEMPFAIL  # type: ignore[misc]
             attempts.add_refusal(response.node, refusal, response.headers.get("Retry-After", ""))
             return False
         attempts.avoid_refusers(served_by=response.node)
         self.nodes.mark_healthy(response.node)
         is_denied_directly = response.status == 403 and self.nodes.is_discovered(response.node)
-        if is_denied_directly and self.nodes.others(attempts.tried):
+        if is_denied_directly and self.nodes.failover_urls(attempts.tried_urls):
             # A policy may allow only the source address that requests have behind a load balancer.
-            attempts.refusal = self.failure(read_all(response))
-            attempts.tried.update(filter(self.nodes.is_discovered, attempts.owners))
+            attempts.refusal = self.make_failure(read_all(response))
+            attempts.tried_urls.update(filter(self.nodes.is_discovered, attempts.owners))
             return False
         return True
 
-    def _note_error(
-        self, attempts: Attempts, node: str, error: NetworkError, is_probed: bool, is_reused: bool
+    def _record_error(
+        self, attempts: RetryState, node: str, error: NetworkError, is_probed: bool, is_reused: bool
     ) -> None:
         """Record a network error, and decide whether to leave its address."""
         if is_reused and error.is_closed and node not in attempts.errors:
@@ -387,18 +396,18 @@ class NodeClient:
         else:
             reason = "is not trusted" if error.is_untrusted else "is not responding"
             self.fail_over(node, reason, is_restarting=error.is_refused)
-            attempts.tried.add(node)
+            attempts.tried_urls.add(node)
         attempts.add_error(node, error, is_probed)
 
-    def _give_up(self, attempts: Attempts, repeat: bool) -> Failure:
+    def _final_failure(self, attempts: RetryState, repeat: bool) -> Failure:
         failure = attempts.refusal or explain_outage(
-            attempts.errors, self._advice, self.nodes.has_never_answered
+            attempts.errors, self._advice, self.nodes.is_first_use
         )
         failure.is_outcome_unknown = attempts.is_outcome_unknown
         return failure if repeat else _warn_of_outcome(failure)
 
 
-def quoted(name: str) -> str:
+def quote_segment(name: str) -> str:
     """Return the name of a bucket or a file as one segment of a URL's path."""
     try:
         # Dots are escaped too, because a proxy may normalize `..`.
@@ -410,7 +419,7 @@ def quoted(name: str) -> str:
 def read_all(response: StreamedResponse) -> NodeAnswer:
     """Read a whole body. Raise `NetworkError` if it is truncated, and `Failure` if too large."""
     body = BytesIO()
-    while block := response.read(BLOCK):
+    while block := response.read(BLOCK_BYTES):
         body.write(block)
         if body.tell() > BODY_BYTES_MAX:
             response.close()
@@ -445,7 +454,7 @@ def _is_gateway_error(response: StreamedResponse) -> bool:
     return response.status in (502, 504) and "json" not in response.headers.get_content_type()
 
 
-def _field(response: NodeAnswer, name: str) -> str:
+def _json_field(response: NodeAnswer, name: str) -> str:
     """Return a field of a JSON response, or "" if it is missing."""
     try:
         return str(json.loads(response.body).get(name) or "")

@@ -10,8 +10,8 @@ from urllib.parse import urlsplit
 
 import click
 
-from dynamo.client.failure import WRONG_USE, Failure
-from dynamo.client.known_members import KnownCluster, KnownMembers
+from dynamo.client.failure import EXIT_USAGE, Failure
+from dynamo.client.known_members import CachedCluster, MemberCache
 from dynamo.runtime.local_addresses import is_local_address
 from dynamo.text.decoding import has_variable, unquote
 
@@ -21,7 +21,7 @@ DEFAULT_PORT = 8001
 def node_url(text: str) -> str:
     """Normalize a URL, HOST:PORT or HOST to a node URL."""
     if has_variable(text := unquote(text)):
-        raise Failure(f"{text!r} has an unexpanded variable. Write its value.", WRONG_USE)
+        raise Failure(f"{text!r} has an unexpanded variable. Write its value.", EXIT_USAGE)
     has_scheme = "://" in text
     try:
         parts = urlsplit(text if has_scheme else f"http://{text}")
@@ -38,7 +38,7 @@ def node_url(text: str) -> str:
     ):
         raise Failure(
             f"{text!r} is not the address of a node. Write it like http://n1.example.com:8001.",
-            WRONG_USE,
+            EXIT_USAGE,
         )
     if port is None and not has_scheme:
         port = DEFAULT_PORT
@@ -55,19 +55,19 @@ class NodeList:
     is_fixed = False
     """True if the user has listed all addresses, and any of them may serve any request."""
 
-    def __init__(self, seed_url: str, cache: KnownMembers | None, now: float = 0.0) -> None:
+    def __init__(self, seed_url: str, cache: MemberCache | None, now: float = 0.0) -> None:
         """`seed_url` is the preferred node, and `now` Unix time. Failover needs the `cache`."""
-        self._start = node_url(seed_url)
-        self._known = cache or KnownMembers(None)
+        self._seed_url = node_url(seed_url)
+        self._cache = cache or MemberCache(None)
         self._day = int(now // 86400)
-        self._urls = [self._start]
-        self._remembered = ""
+        self._urls = [self._seed_url]
+        self._cached_name = ""
         """The cluster name, if the member list came from the cache."""
-        self.current = self._start
+        self.current_url = self._seed_url
         """The URL that requests currently go to."""
 
-        cached_cluster = self._known.find(self._start)
-        self.wants_members = cache is not None and (
+        cached_cluster = self._cache.find(self._seed_url)
+        self.needs_members = cache is not None and (
             cached_cluster is None or cached_cluster.day != self._day
         )
         """True if the cached member list, which failover needs, is missing or stale."""
@@ -75,7 +75,7 @@ class NodeList:
         self.is_quiet = False
         """True to suppress failover messages."""
 
-        self.cluster_host = urlsplit(self._start).hostname or ""
+        self.cluster_host = urlsplit(self._seed_url).hostname or ""
         """The user's name for the cluster. Discovered members may have a certificate for it."""
 
         self.cluster_ca = ""
@@ -88,19 +88,19 @@ class NodeList:
         """How each address has failed, until it is used again."""
 
     @property
-    def has_never_answered(self) -> bool:
+    def is_first_use(self) -> bool:
         """True if the preferred node is local and not in the member cache."""
-        is_local = is_loopback(urlsplit(self._start).hostname or "")
-        return is_local and self._known.find(self._start) is None
+        is_local = is_loopback(urlsplit(self._seed_url).hostname or "")
+        return is_local and self._cache.find(self._seed_url) is None
 
-    def learn(self, cluster: Any) -> None:
+    def learn_members(self, cluster: Any) -> None:
         """Cache the members from a `GET /v1/cluster` response."""
         try:
             members = sorted(cluster["members"], key=lambda member: member["liveness"] != "alive")
             advertised_address = {member["name"]: member["api"] for member in members}.get(
                 cluster["node"], ""
             )
-            self._take(
+            self._set_members(
                 str(cluster["cluster"]), [member["api"] for member in members], advertised_address
             )
         except (KeyError, TypeError, AttributeError):
@@ -110,27 +110,29 @@ class NodeList:
         """Cache the nodes from a `GET /v1/access` response."""
         try:
             addresses = list(access["nodes"])
-            self._take(str(access["cluster"]), addresses, addresses[0])
+            self._set_members(str(access["cluster"]), addresses, addresses[0])
         except (KeyError, TypeError, IndexError):
             return
 
-    def _take(self, name: str, addresses: list[str], advertised_address: str) -> None:
+    def _set_members(self, name: str, addresses: list[str], advertised_address: str) -> None:
         """Cache a cluster. `advertised_address` is that of the queried node."""
-        scheme = urlsplit(self._start).scheme
+        scheme = urlsplit(self._seed_url).scheme
         urls = [f"{scheme}://{address}" for address in addresses]
-        cluster = KnownCluster(name, urls, self._day)
-        self._urls = list(dict.fromkeys((self._start, *urls)))
-        self._remembered = ""
-        if self.current == self._start and not _leads_elsewhere(self._start, advertised_address):
-            self._known.remember(self._start, cluster)
+        cluster = CachedCluster(name, urls, self._day)
+        self._urls = list(dict.fromkeys((self._seed_url, *urls)))
+        self._cached_name = ""
+        if self.current_url == self._seed_url and not _is_tunnel(
+            self._seed_url, advertised_address
+        ):
+            self._cache.remember(self._seed_url, cluster)
 
-    def others(self, excluded_urls: set[str]) -> list[str]:
+    def failover_urls(self, excluded_urls: set[str]) -> list[str]:
         """Return the failover candidates, excluding those in `excluded_urls`."""
         if len(self._urls) == 1:
-            cached_cluster = self._known.find(self._start)
+            cached_cluster = self._cache.find(self._seed_url)
             if cached_cluster is not None:
-                self._urls = list(dict.fromkeys((self._start, *cached_cluster.members)))
-                self._remembered = cached_cluster.name
+                self._urls = list(dict.fromkeys((self._seed_url, *cached_cluster.members)))
+                self._cached_name = cached_cluster.name
         return [url for url in self._urls if url not in excluded_urls]
 
     def is_discovered(self, url: str) -> bool:
@@ -142,26 +144,28 @@ class NodeList:
 
         Another cluster may use a remembered address by now.
         """
-        return "" if url == self._start else self._remembered
+        return "" if url == self._seed_url else self._cached_name
 
     def rank(self, path: str) -> list[str]:
         """Return the addresses for a request, best first."""
-        return self.others(set())
+        return self.failover_urls(set())
 
     def choose(self, candidates: Sequence[str]) -> str:
         """Choose the address for one attempt."""
-        previous_url = self.current
+        previous_url = self.current_url
         url = min(
             candidates,
             key=lambda candidate: (candidate in self._failures, candidate != previous_url),
         )
-        self.current = url
+        self.current_url = url
         if (
             url != previous_url
             and not self.is_quiet
             and (reason := self._failures.get(previous_url))
         ):
-            click.echo(f"{short(previous_url)} {reason}. Using {short(url)} instead.", err=True)
+            click.echo(
+                f"{display_url(previous_url)} {reason}. Using {display_url(url)} instead.", err=True
+            )
         self._failures.pop(url, None)
         return url
 
@@ -173,12 +177,12 @@ class NodeList:
         self._failures[url] = reason
 
 
-def short(url: str) -> str:
+def display_url(url: str) -> str:
     """Return a node URL for display."""
     return url.removeprefix("http://")
 
 
-def _leads_elsewhere(seed_url: str, advertised_address: str) -> bool:
+def _is_tunnel(seed_url: str, advertised_address: str) -> bool:
     """Return True if `seed_url` is a local tunnel to a remote node at `advertised_address`.
 
     Such a cluster must not be cached: once the tunnel is closed, the user expects the local node.

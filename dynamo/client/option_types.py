@@ -13,27 +13,27 @@ from dynamo.text import quantities
 SECONDS_MAX = 1000 * 366 * 86400
 
 
-class Quantity(click.ParamType):  # type: ignore[type-arg]
+class QuantityType(click.ParamType):  # type: ignore[type-arg]
     """A click parameter type that accepts a quantity parsed by `read`, or a keyword."""
 
     def __init__(self, name: str, read: Callable[[str], object], *keywords: str) -> None:
         self.name = name
         self._read = read
-        self._words = keywords
+        self._keywords = keywords
 
-    def or_word(self, *keywords: str) -> Quantity:
+    def or_keyword(self, *keywords: str) -> QuantityType:
         """Return a variant of this type that accepts these keywords."""
-        return Quantity(self.name, self._read, *keywords)
+        return QuantityType(self.name, self._read, *keywords)
 
     def convert(self, value: Any, param: Any, ctx: Any) -> Any:
         if not isinstance(value, str):
             return value
-        if (word := value.strip().lower()) in self._words:
+        if (word := value.strip().lower()) in self._keywords:
             return word
         try:
             return self._read(value)
         except ValueError as error:
-            alternatives = "".join(f", or {word}" for word in self._words)
+            alternatives = "".join(f", or {word}" for word in self._keywords)
             self.fail(f"{value!r} {error}{alternatives}.", param, ctx)
 
 
@@ -57,18 +57,18 @@ def _read_timeout(text: str) -> float:
 
 def _read_count(text: str) -> int:
     with suppress(quantities.NoQuantity):
-        if (count := quantities.read_whole(text)) >= 1:
+        if (count := quantities.read_integer(text)) >= 1:
             return count
     raise ValueError("is not a replica count; write it like 3")
 
 
-SIZE = Quantity("size", quantities.read_size)
-RATE = Quantity("rate", quantities.read_rate)
-COUNT = Quantity("count", _read_count)
-DURATION = Quantity("time", _read_duration)
+SIZE = QuantityType("size", quantities.read_size)
+RATE = QuantityType("rate", quantities.read_rate)
+COUNT = QuantityType("count", _read_count)
+DURATION = QuantityType("time", _read_duration)
 """Whole seconds. The text must have a unit."""
 
-RETENTION = Quantity("time", _read_retention)
+RETENTION = QuantityType("time", _read_retention)
 """A `DURATION` after which data is deleted. It rejects the ambiguous "6m"."""
 
-SECONDS = Quantity("seconds", _read_timeout)
+SECONDS = QuantityType("seconds", _read_timeout)

@@ -18,8 +18,8 @@ from dynamo.client.balanced_client import BalancedClient
 from dynamo.client.balanced_nodes import BalancedNodes
 from dynamo.client.failure import Failure
 from dynamo.client.login import Login
-from dynamo.client.network_errors import Advice, NetworkError
-from dynamo.client.node_client import PROBE_S, Timing, read_all
+from dynamo.client.network_errors import ErrorAdvice, NetworkError
+from dynamo.client.node_client import PROBE_TIMEOUT_S, Timing, read_all
 from dynamo.client.node_list import is_loopback, node_url
 from dynamo.kernel.ring.ring import partition_of
 
@@ -29,7 +29,7 @@ REFRESH_S = 10.0
 SOURCES_MAX = 3
 """The number of addresses that one refresh tries."""
 
-VERIFY_S = 1.0
+VERIFY_TIMEOUT_S = 1.0
 """The timeout for verifying an advertised address."""
 
 VERIFY_PAUSE_FACTOR = 50
@@ -69,18 +69,20 @@ class PartitionAwareClient(BalancedClient):
         login: Login,
         *,
         timeout_s: float | None,
-        advice: Advice,
+        advice: ErrorAdvice,
     ) -> None:
-        self._given = nodes.others(set())
-        hosts = {urlsplit(url).hostname or "" for url in self._given}
+        self._configured_urls = nodes.failover_urls(set())
+        hosts = {urlsplit(url).hostname or "" for url in self._configured_urls}
         if len(hosts) == 1:  # The nodes may have the certificate of their load balancer.
             [nodes.cluster_host] = hosts
         super().__init__(nodes, timing, login, timeout_s=timeout_s, advice=advice)
-        self._scheme = "https" if any(url.startswith("https:") for url in self._given) else "http"
+        self._scheme = (
+            "https" if any(url.startswith("https:") for url in self._configured_urls) else "http"
+        )
         self._is_local = any(map(is_loopback, hosts))
         self._rings = BoundedMap[str, tuple[BucketRing | None, float]](BUCKETS_MAX)
         """The ring and its expiry time, by the bucket's path. Its addresses are URLs."""
-        self._latest: BucketRing | None = None
+        self._latest_ring: BucketRing | None = None
         """The last ring received. All rings of one version share its table of owners."""
         self._cluster_ids: dict[str, str] = {}
         """The cluster to which each verified address leads."""
@@ -116,29 +118,33 @@ class PartitionAwareClient(BalancedClient):
     def _refresh_ring(self, bucket_path: str) -> BucketRing | None:
         """Fetch a bucket's ring from a given address or, failing that, from a verified one."""
         cluster_ids = self._cluster_ids.copy()
-        for url in sorted([*self._given, *cluster_ids], key=self.nodes.is_avoided)[:SOURCES_MAX]:
-            ring = self._fetch_ring(url, bucket_path, PROBE_S)
-            if ring is not None and (url in self._given or ring.cluster_id == cluster_ids[url]):
+        for url in sorted([*self._configured_urls, *cluster_ids], key=self.nodes.is_avoided)[
+            :SOURCES_MAX
+        ]:
+            ring = self._fetch_ring(url, bucket_path, PROBE_TIMEOUT_S)
+            if ring is not None and (
+                url in self._configured_urls or ring.cluster_id == cluster_ids[url]
+            ):
                 ring.addresses = [self._make_url(address) for address in ring.addresses]
                 for stale_url in cluster_ids.keys() - set(ring.addresses):
                     self._cluster_ids.pop(stale_url, None)
                     self._pools.disconnect(stale_url)
-                self._latest = ring
+                self._latest_ring = ring
                 return ring
         return None
 
     def _verify_address(self, url: str, bucket_path: str, cluster_id: str) -> bool:
         """Return True if an advertised address is known to lead to the cluster."""
-        if url in self._given or self._cluster_ids.get(url) == cluster_id:
+        if url in self._configured_urls or self._cluster_ids.get(url) == cluster_id:
             return True
         started_at = self.timing.now()
         if started_at < self._verify_after or self.nodes.is_avoided(url):
             return False
-        ring = self._fetch_ring(url, bucket_path, VERIFY_S)
+        ring = self._fetch_ring(url, bucket_path, VERIFY_TIMEOUT_S)
         now = self.timing.now()
         if ring is None or ring.cluster_id != cluster_id:
             self.fail_over(url)
-            pause_s = VERIFY_PAUSE_FACTOR * min(now - started_at, PROBE_S)
+            pause_s = VERIFY_PAUSE_FACTOR * min(now - started_at, PROBE_TIMEOUT_S)
             self._verify_after = max(self._verify_after, now + pause_s)
             return False
         self._cluster_ids[url] = cluster_id
@@ -147,12 +153,12 @@ class PartitionAwareClient(BalancedClient):
 
     def _fetch_ring(self, url: str, bucket_path: str, timeout_s: float) -> BucketRing | None:
         """Request a ring once. Return None for any error, as from releases before 0.6.0."""
-        latest_ring = self._latest
+        latest_ring = self._latest_ring
         target = f"{bucket_path}/ring" + (
             f"?known={quote(latest_ring.version)}" if latest_ring else ""
         )
-        headers = self._credential(url, target)
-        timeout_s = min(timeout_s, self._answer_s)
+        headers = self._auth_header(url, target)
+        timeout_s = min(timeout_s, self._read_timeout_s)
         try:
             response = read_all(self._pools.send(url, "GET", target, headers, None, timeout_s))
             ring = msgspec.json.decode(response.body, type=BucketRing)

@@ -8,12 +8,12 @@ from urllib.parse import quote, urlencode
 
 import click
 
-from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
-from dynamo.client.node_client import NodeAnswer, NodeClient, quoted
+from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
+from dynamo.client.node_client import NodeAnswer, NodeClient, quote_segment
 from dynamo.client.paging import paginate
 from dynamo.text.phrases import printable
 
-PAGE = 1000
+PAGE_SIZE = 1000
 SCHEME = "s3://"
 """The optional prefix of a path in the store, as in other S3 tools."""
 
@@ -31,7 +31,7 @@ class StoredPath(NamedTuple):
     @property
     def url(self) -> str:
         """The path of the file in URLs."""
-        return f"/v1/buckets/{quoted(self.bucket)}/objects/{quoted(self.key)}"
+        return f"/v1/buckets/{quote_segment(self.bucket)}/objects/{quote_segment(self.key)}"
 
     def url_with(self, **parameters: str | int | None) -> str:
         """Return `url` with a query of those parameters that are not None."""
@@ -48,40 +48,42 @@ class StoredPath(NamedTuple):
         return self if self.is_folder else StoredPath(self.bucket, self.key + "/")
 
 
-def read_path(text: str) -> StoredPath:
+def parse_path(text: str) -> StoredPath:
     """Parse BUCKET, BUCKET/ or BUCKET/KEY."""
     bucket, _, key = text.removeprefix(SCHEME).partition("/")
     if not bucket:
         raise Failure(
-            f"{text!r} has no bucket. Write BUCKET/KEY, without a slash before it.", WRONG_USE
+            f"{text!r} has no bucket. Write BUCKET/KEY, without a slash before it.", EXIT_USAGE
         )
     return StoredPath(bucket, key)
 
 
-def read_file_path(text: str) -> StoredPath:
+def parse_file_path(text: str) -> StoredPath:
     """Parse BUCKET/KEY, requiring a key."""
-    path = read_path(text)
+    path = parse_path(text)
     if not path.key:
         raise Failure(
-            f"{text!r} does not name a file. Write BUCKET/KEY, such as photos/cat.jpg.", WRONG_USE
+            f"{text!r} does not name a file. Write BUCKET/KEY, such as photos/cat.jpg.", EXIT_USAGE
         )
     return path
 
 
-def pages(
-    client: NodeClient, path: StoredPath, *, deep: bool, **parameters: str | int
+def list_pages(
+    client: NodeClient, path: StoredPath, *, recursive: bool, **parameters: str | int
 ) -> Iterator[NodeAnswer]:
     """Yield the pages of a folder's listing. `parameters` are added to the query."""
-    query: dict[str, str | int] = {"prefix": path.key, "limit": PAGE}
-    if not deep:
+    query: dict[str, str | int] = {"prefix": path.key, "limit": PAGE_SIZE}
+    if not recursive:
         query["delimiter"] = "/"
-    url = f"/v1/buckets/{quoted(path.bucket)}/objects"
-    return paginate(lambda position: client.ask("GET", url, {**query, **parameters, **position}))
+    url = f"/v1/buckets/{quote_segment(path.bucket)}/objects"
+    return paginate(
+        lambda position: client.request("GET", url, {**query, **parameters, **position})
+    )
 
 
-def files_in(client: NodeClient, path: StoredPath) -> Iterator[dict[str, Any]]:
+def list_folder(client: NodeClient, path: StoredPath) -> Iterator[dict[str, Any]]:
     """Yield the listing entry of each file under a folder, recursively."""
-    for response in pages(client, path, deep=True):
+    for response in list_pages(client, path, recursive=True):
         yield from response.json()["objects"]
 
 
@@ -89,14 +91,14 @@ def find_file(client: NodeClient, path: StoredPath) -> NodeAnswer | None:
     """Return a listing response with just this file, or None if it does not exist."""
     # An exact match sorts first among the keys with this prefix.
     query: dict[str, str | int] = {"prefix": path.key, "limit": 1}
-    response = client.ask("GET", f"/v1/buckets/{quoted(path.bucket)}/objects", query)
+    response = client.request("GET", f"/v1/buckets/{quote_segment(path.bucket)}/objects", query)
     entries = response.json()["objects"]
     return response if entries and entries[0]["key"] == path.key else None
 
 
 def is_file(client: NodeClient, path: StoredPath) -> bool:
     # Read one byte, because a HEAD error has no message. An empty file gives 416.
-    response = client.ask("GET", path.url, headers={"Range": "bytes=0-0"}, accept=(404, 416))
+    response = client.request("GET", path.url, headers={"Range": "bytes=0-0"}, accept=(404, 416))
     return response.status != 404
 
 
@@ -105,7 +107,9 @@ def has_siblings(client: NodeClient, path: StoredPath) -> bool:
     try:
         # A conditional GET transfers no content and, unlike HEAD, has error messages.
         headers = {"If-None-Match": "*"}
-        return client.ask("GET", path.url, headers=headers, accept=(400, 403, 404)).status == 300
+        return (
+            client.request("GET", path.url, headers=headers, accept=(400, 403, 404)).status == 300
+        )
     except Failure as failure:
         if failure.ends_all:
             raise
@@ -117,13 +121,13 @@ def has_siblings(client: NodeClient, path: StoredPath) -> bool:
 def has_files(client: NodeClient, folder: StoredPath) -> bool:
     """Return True if there is at least one file in a folder."""
     query: dict[str, str | int] = {"prefix": folder.key, "limit": 1}
-    response = client.ask("GET", f"/v1/buckets/{quoted(folder.bucket)}/objects", query)
+    response = client.request("GET", f"/v1/buckets/{quote_segment(folder.bucket)}/objects", query)
     return bool(response.json()["objects"])
 
 
-def not_there(path: StoredPath) -> Failure:
+def not_found_error(path: StoredPath) -> Failure:
     """Return the error for a file or folder that does not exist."""
-    return Failure(f"There is no {path}.", NOT_THERE)
+    return Failure(f"There is no {path}.", EXIT_NOT_FOUND)
 
 
 class StoredPathType(click.ParamType):  # type: ignore[type-arg]

@@ -16,7 +16,7 @@ QUEUE_S = 75.0
 """How much longer than its read timeout a request waits for a busy node. The sum exceeds the
 timeouts of the node and of the generated load balancer files."""
 
-CHECK_S = 5.0
+CHECK_INTERVAL_S = 5.0
 """The interval of the health checks."""
 
 
@@ -42,7 +42,7 @@ class QueueWait:
         deadline = self._now() + timeout_s
         final_deadline = deadline + QUEUE_S
         while (remaining_s := deadline - self._now()) > 0:
-            sock.settimeout(min(CHECK_S, remaining_s))
+            sock.settimeout(min(CHECK_INTERVAL_S, remaining_s))
             try:
                 return operation()
             except TimeoutError:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.results import META_PREFIX
 
 METADATA_MAX = 64
@@ -18,17 +18,19 @@ def format_range(offset: int, length: int | None) -> str:
         return f"bytes={offset:d}{'-' if offset > 0 else ''}" if offset else ""
     if offset < 0 or length < 1:
         message = "A length must be at least 1, and cannot be combined with a negative offset."
-        raise Failure(message, WRONG_USE, "bad_parameter")
+        raise Failure(message, EXIT_USAGE, "bad_parameter")
     return f"bytes={offset:d}-{offset + length - 1:d}"
 
 
 def metadata_headers(metadata: Mapping[str, str]) -> dict[str, str]:
     if len(metadata) > METADATA_MAX:
-        raise Failure(f"Metadata can have at most {METADATA_MAX} entries.", WRONG_USE, "bad_header")
+        raise Failure(
+            f"Metadata can have at most {METADATA_MAX} entries.", EXIT_USAGE, "bad_header"
+        )
     for name, value in metadata.items():
         if not re.fullmatch(r"[\w!#$%&'*+.^`|~-]+", name, re.A) or re.search("[\0-\x1f]", value):
             message = f"The metadata {name!r} needs a valid header name, and no control characters."
-            raise Failure(message, WRONG_USE, "bad_header")
+            raise Failure(message, EXIT_USAGE, "bad_header")
     return {
         META_PREFIX + name.lower(): value.encode().decode("latin-1")
         for name, value in metadata.items()
@@ -48,5 +50,5 @@ def write_headers(
 
 def require_value(value: str, label: str) -> str:
     if not value:
-        raise Failure(f"The {label} must not be empty.", WRONG_USE, "missing_field")
+        raise Failure(f"The {label} must not be empty.", EXIT_USAGE, "missing_field")
     return value

@@ -14,7 +14,7 @@ from typing import Any
 from dynamo.client.failure import Failure
 
 META_PREFIX = "x-dynamo-meta-"
-_STORED = re.compile(
+_STORED_HEADER = re.compile(
     rf"content-(type|encoding|language|disposition)|cache-control|expires|{META_PREFIX}.*", re.I
 )
 
@@ -68,19 +68,19 @@ class FetchedFile:
     @property
     def data(self) -> bytes:
         """The content. Raises `Conflict` if there are several siblings."""
-        return self._only().data
+        return self._single_sibling().data
 
     @property
     def etag(self) -> str:
         """The value for `if_match`. Raises `Conflict` if there are several siblings."""
-        return self._only().etag
+        return self._single_sibling().etag
 
     @property
     def metadata(self) -> dict[str, str]:
         """The user metadata. Raises `Conflict` if there are several siblings."""
-        return self._only().metadata
+        return self._single_sibling().metadata
 
-    def _only(self) -> FetchedSibling:
+    def _single_sibling(self) -> FetchedSibling:
         if len(self.siblings) > 1:
             advice = "Read them from `siblings`, or give `update` a merge function."
             raise Conflict(f"The file has {len(self.siblings)} siblings. {advice}", code="siblings")
@@ -127,7 +127,9 @@ class PutResult:
 
 def stored_headers(headers: Message) -> dict[str, str]:
     """Return those headers of a response that belong to the stored file."""
-    return {name.lower(): value for name, value in headers.items() if _STORED.fullmatch(name)}
+    return {
+        name.lower(): value for name, value in headers.items() if _STORED_HEADER.fullmatch(name)
+    }
 
 
 def parse_stat(key: str, headers: Message) -> FileStat:

@@ -12,11 +12,11 @@ from typing import Any
 
 import click
 
-from dynamo.client.failure import WRONG_USE, Failure
-from dynamo.client.known_members import KnownMembers, member_cache_file
-from dynamo.client.login import Login, present_login
-from dynamo.client.network_errors import COMMAND_ADVICE, MEMBER_ADVICE, Advice
-from dynamo.client.node_client import ANSWER_S, NodeAnswer, NodeClient, Timing
+from dynamo.client.failure import EXIT_USAGE, Failure
+from dynamo.client.known_members import MemberCache, member_cache_file
+from dynamo.client.login import Login, effective_login
+from dynamo.client.network_errors import COMMAND_ADVICE, MEMBER_ADVICE, ErrorAdvice
+from dynamo.client.node_client import READ_TIMEOUT_S, NodeAnswer, NodeClient, Timing
 from dynamo.client.node_list import NodeList, node_url
 
 DEFAULT_NODE = "127.0.0.1:8001"
@@ -38,18 +38,18 @@ class Session:
     @cached_property
     def login(self) -> Login:
         """The user's credentials and the preferred node's URL."""
-        login = present_login(node_url(self.node) if self.node else "")
+        login = effective_login(node_url(self.node) if self.node else "")
         return login._replace(node=login.node or node_url(DEFAULT_NODE))
 
     @cached_property
     def nodes(self) -> NodeList:
-        return NodeList(self.login.node, KnownMembers(member_cache_file()), self.timing.wall())
+        return NodeList(self.login.node, MemberCache(member_cache_file()), self.timing.wall())
 
-    def client(self, read_timeout_s: float = ANSWER_S) -> NodeClient:
+    def client(self, read_timeout_s: float = READ_TIMEOUT_S) -> NodeClient:
         """Return a client that fails over together with the session's other clients."""
         return self._client(self.nodes, read_timeout_s, COMMAND_ADVICE)
 
-    def client_of(self, address: str, read_timeout_s: float = ANSWER_S) -> NodeClient:
+    def client_of(self, address: str, read_timeout_s: float = READ_TIMEOUT_S) -> NodeClient:
         """Return a client for one node, without failover."""
         scheme = self.login.node.partition("://")[0]
         member = NodeList(f"{scheme}://{address}", None)
@@ -62,29 +62,29 @@ class Session:
     def _cluster_ca(self) -> str:
         """The nodes' CA, read over a verified connection. A load balancer may have another one."""
         try:
-            return str(self.client().look("/v1/secret/ca").json().get("ca", ""))
+            return str(self.client().get_once("/v1/secret/ca").json().get("ca", ""))
         except (OSError, Failure):
             return ""  # The user's own CA may be enough.
 
-    def _client(self, nodes: NodeList, read_timeout_s: float, advice: Advice) -> NodeClient:
+    def _client(self, nodes: NodeList, read_timeout_s: float, advice: ErrorAdvice) -> NodeClient:
         return NodeClient(
             nodes,
             self.timing,
             self.login,
             keep_errors=self.as_json,
-            answer_s=read_timeout_s,
+            read_timeout_s=read_timeout_s,
             advice=advice,
         )
 
-    def print_answer(self, response: NodeAnswer) -> None:
+    def print_response(self, response: NodeAnswer) -> None:
         """Print the raw response body."""
         if response.body:
             click.echo(response.body)
 
-    def print_or_say(self, response: NodeAnswer, message: str) -> None:
+    def report_result(self, response: NodeAnswer, message: str) -> None:
         """With --json, print the response. Always print `message` on stderr, as it may warn."""
         if self.as_json:
-            self.print_answer(response)
+            self.print_response(response)
         if message:
             click.echo(message, err=True)
 
@@ -141,6 +141,6 @@ def confirm(prompt: str, yes: bool, *, is_warning: bool = False) -> None:
         return
     if not sys.stdin.isatty():
         raise Failure(
-            f"{prompt} Cannot prompt without a terminal. If you are sure, add --yes.", WRONG_USE
+            f"{prompt} Cannot prompt without a terminal. If you are sure, add --yes.", EXIT_USAGE
         )
     click.confirm(prompt, abort=True, err=True)

@@ -16,21 +16,21 @@ from dynamo.text.phrases import printable
 BAR_AFTER_S = 1.0
 """The delay before a progress bar appears."""
 
-NAMES = 2
+NAME_COLUMNS = 2
 """The number of leading table columns that hold names."""
 
 STYLES = {"warn": "yellow", "bad": "red"}
 
 
-def print_text(text: str, *, start: str = "", colour: str | None = None) -> None:
+def print_text(text: str, *, prefix: str = "", colour: str | None = None) -> None:
     """Print a paragraph after `prefix`, which gets `colour`. Wrap it on a terminal."""
-    indent = " " * len(start)
+    indent = " " * len(prefix)
     if sys.stdout.isatty():
         width = shutil.get_terminal_size().columns
         text = click.wrap_text(printable(text), width, indent, indent)[len(indent) :]
     else:
         text = printable(text)
-    click.echo(click.style(start, fg=colour) + text)
+    click.echo(click.style(prefix, fg=colour) + text)
 
 
 def print_table(
@@ -69,7 +69,7 @@ def _draw_table(
             title,
             justify="right" if title in right else "left",
             # Names come first. They are shortened before anything else.
-            no_wrap=title not in wrapped if wrapped else index >= NAMES,
+            no_wrap=title not in wrapped if wrapped else index >= NAME_COLUMNS,
             overflow="fold" if title in wrapped else "ellipsis",
             min_width=min(8, max(len(row[index]) for row in (header, *rows))),
         )
@@ -78,7 +78,7 @@ def _draw_table(
     Console(highlight=False).print(table)
 
 
-class Bar:
+class ProgressBar:
     """A progress bar on stderr, which appears after a second. Without a terminal there is none."""
 
     def __init__(self, timing: Timing, *, in_bytes: bool = False, hidden: bool = False) -> None:
@@ -87,32 +87,32 @@ class Bar:
         self.done = 0
         self._timing = timing
         self._in_bytes = in_bytes
-        self._began = timing.now()
-        self._drawn: Any = None
-        self._text = ""
-        self.visible = sys.stderr.isatty() and os.environ.get("TERM") != "dumb" and not hidden
+        self._started_at = timing.now()
+        self._progress: Any = None
+        self._label = ""
+        self.is_visible = sys.stderr.isatty() and os.environ.get("TERM") != "dumb" and not hidden
 
-    def __enter__(self) -> Bar:
+    def __enter__(self) -> ProgressBar:
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self._drawn is not None:
-            self._drawn.stop()
+        if self._progress is not None:
+            self._progress.stop()
 
     def show(self, label: str = "", done: int | None = None, total: int | None = None) -> None:
         """Update the bar's label and progress."""
-        self._text = label or self._text
+        self._label = label or self._label
         self.done = self.done if done is None else done
         self.total = self.total if total is None else total
-        if not self.visible:
+        if not self.is_visible:
             return
-        if self._drawn is None:
-            if self._timing.now() - self._began < BAR_AFTER_S:
+        if self._progress is None:
+            if self._timing.now() - self._started_at < BAR_AFTER_S:
                 return
-            self._drawn = _start_bar(self._in_bytes)
-        self._drawn.update(
-            self._drawn.task_ids[0],
-            description=printable(self._text),
+            self._progress = _start_bar(self._in_bytes)
+        self._progress.update(
+            self._progress.task_ids[0],
+            description=printable(self._label),
             completed=self.done,
             total=self.total,
         )

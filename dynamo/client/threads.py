@@ -9,7 +9,7 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-def work_on(
+def run_in_threads(
     items: Iterable[T], make_worker: Callable[[], Callable[[T], object]], thread_count: int
 ) -> None:
     """Process `items` in parallel, consuming them lazily, and wait for completion.

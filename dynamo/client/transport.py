@@ -19,10 +19,10 @@ from urllib3.util import wait_for_read
 from dynamo.client.failure import Failure
 from dynamo.client.login import Login
 from dynamo.client.metadata_response import MetadataResponse
-from dynamo.client.network_errors import WRONG_NAME, NetworkError
+from dynamo.client.network_errors import HOST_NAME_ERRORS, NetworkError
 from dynamo.client.queue_wait import QueueWait
 
-CONNECT_S = 2.0
+CONNECT_TIMEOUT_S = 2.0
 IDLE_CONNECTIONS_MAX = 128
 """The number of connections kept for each address. More threads open temporary ones."""
 
@@ -46,24 +46,26 @@ class StreamedResponse:
         self.headers = HTTPMessage()
         for name, value in raw_response.headers.items():
             self.headers[name] = value
-        self._raw = raw_response
+        self._raw_response = raw_response
 
     def read(self, size: int | None = None) -> bytes:
         """Return up to `size` bytes, by default all. At the end, the connection is reused."""
-        with _network_errors():
-            return self._raw.read(size)
+        with _translate_network_errors():
+            return self._raw_response.read(size)
 
     def lines(self) -> Iterator[bytes]:
         """Yield each complete line as soon as it arrives, without its newline."""
         partial_line = b""
-        with _network_errors():
-            while len(partial_line) <= LINE_BYTES_MAX and (block := self._raw.read1(SEND_BYTES)):
+        with _translate_network_errors():
+            while len(partial_line) <= LINE_BYTES_MAX and (
+                block := self._raw_response.read1(SEND_BYTES)
+            ):
                 *lines, partial_line = (partial_line + block).split(b"\n")
                 yield from lines
 
     def close(self) -> None:
         """Abandon the rest of the body."""
-        self._raw.close()
+        self._raw_response.close()
 
 
 class ConnectionPools:
@@ -88,7 +90,7 @@ class ConnectionPools:
     ) -> StreamedResponse:
         """Send a request once. Bodies are never decoded, and redirects are not followed."""
         pool = self._pools.get(node) or self._pools.setdefault(node, self._new_pool(node))
-        with _network_errors(), _waiting(queue_wait):
+        with _translate_network_errors(), _use_queue_wait(queue_wait):
             raw_response = pool.urlopen(
                 method,
                 target,
@@ -141,7 +143,7 @@ class _Connection(HTTPConnection):
 
     def connect(self) -> None:
         timeout_s = self.timeout
-        self.timeout = min(CONNECT_S, timeout_s)
+        self.timeout = min(CONNECT_TIMEOUT_S, timeout_s)
         try:
             super().connect()
         except (OSError, HTTPError) as error:
@@ -200,7 +202,8 @@ class _TlsConnection(_Connection, HTTPSConnection):
         except _ConnectFailed as connect_error:
             error = connect_error.__cause__
             is_name_mismatch = (
-                isinstance(error, SSLCertVerificationError) and error.verify_code in WRONG_NAME
+                isinstance(error, SSLCertVerificationError)
+                and error.verify_code in HOST_NAME_ERRORS
             )
             if not is_name_mismatch or self._cluster_host in ("", self.host):
                 raise
@@ -217,7 +220,7 @@ class _TlsPool(HTTPSConnectionPool):
 
 
 @contextmanager
-def _waiting(queue_wait: QueueWait | None) -> Iterator[None]:
+def _use_queue_wait(queue_wait: QueueWait | None) -> Iterator[None]:
     token = _queue_wait.set(queue_wait)
     try:
         yield
@@ -226,7 +229,7 @@ def _waiting(queue_wait: QueueWait | None) -> Iterator[None]:
 
 
 @contextmanager
-def _network_errors() -> Iterator[None]:
+def _translate_network_errors() -> Iterator[None]:
     """Replace urllib3's nested errors by a `NetworkError` with the original cause."""
     try:
         yield

@@ -12,15 +12,15 @@ from blake3 import blake3
 
 from dynamo.client.download import Download, FileReplaced
 from dynamo.client.failure import Failure
-from dynamo.client.node_client import BLOCK, BodyConsumed, NodeAnswer, NodeClient
+from dynamo.client.node_client import BLOCK_BYTES, BodyConsumed, NodeAnswer, NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.client.results import stored_headers
 from dynamo.text.media_types import guess_media_type
 
-Count = Callable[[int], None]
+ProgressCallback = Callable[[int], None]
 """A progress callback that takes the bytes copied so far. The count restarts on a retry."""
 
-KEPT_BYTES = 8 * 1024 * 1024
+BUFFER_BYTES = 8 * 1024 * 1024
 """Streams up to this size are buffered, so that their upload can be retried."""
 
 RESTARTS_MAX = 5
@@ -37,15 +37,17 @@ class BlockReader:
 
     def __init__(self, blocks: Iterable[bytes]) -> None:
         self._blocks = (view for block in blocks if (view := memoryview(block)))
-        self._rest = memoryview(b"")
+        self._remainder = memoryview(b"")
 
     def read(self, size: int, /) -> bytes:
-        block = self._rest or next(self._blocks, self._rest)
-        self._rest = block[size:]
+        block = self._remainder or next(self._blocks, self._remainder)
+        self._remainder = block[size:]
         return bytes(block[:size])
 
 
-def upload(client: NodeClient, path: str, target: StoredPath, on_progress: Count) -> NodeAnswer:
+def upload_path(
+    client: NodeClient, path: str, target: StoredPath, on_progress: ProgressCallback
+) -> NodeAnswer:
     """Upload a local file, pipe or device."""
     try:
         with open(path, "rb") as file:
@@ -57,7 +59,11 @@ def upload(client: NodeClient, path: str, target: StoredPath, on_progress: Count
 
 
 def upload_file(
-    client: NodeClient, source: Readable, url: str, on_progress: Count, headers: Mapping[str, str]
+    client: NodeClient,
+    source: Readable,
+    url: str,
+    on_progress: ProgressCallback,
+    headers: Mapping[str, str],
 ) -> NodeAnswer:
     """Upload the rest of an open file. A seekable file is retried on failure."""
     file: Any = source
@@ -65,13 +71,13 @@ def upload_file(
         return _upload_unseekable(client, file, url, on_progress, headers)
     start = file.tell()
     digest = hashlib.sha256()
-    while block := _read(file, BLOCK):
+    while block := _read_up_to(file, BLOCK_BYTES):
         digest.update(block)
     length = file.tell() - start
-    return _put(
+    return _put_with_digest(
         client,
         url,
-        lambda: _blocks(file, start, length, on_progress),
+        lambda: _read_blocks(file, start, length, on_progress),
         digest.hexdigest(),
         length,
         headers,
@@ -79,20 +85,26 @@ def upload_file(
 
 
 def upload_stream(
-    client: NodeClient, stream: Readable, target: StoredPath, on_progress: Count
+    client: NodeClient, stream: Readable, target: StoredPath, on_progress: ProgressCallback
 ) -> NodeAnswer:
     """Upload a non-seekable stream, with the content type that its key suggests."""
     return _upload_unseekable(client, stream, target.url, on_progress, _guess_type(target.key))
 
 
 def _upload_unseekable(
-    client: NodeClient, stream: Readable, url: str, on_progress: Count, headers: Mapping[str, str]
+    client: NodeClient,
+    stream: Readable,
+    url: str,
+    on_progress: ProgressCallback,
+    headers: Mapping[str, str],
 ) -> NodeAnswer:
-    first_block = _read(stream, KEPT_BYTES)
-    if len(first_block) < KEPT_BYTES:
+    first_block = _read_up_to(stream, BUFFER_BYTES)
+    if len(first_block) < BUFFER_BYTES:
         digest = hashlib.sha256(first_block).hexdigest()
         on_progress(len(first_block))
-        return _put(client, url, lambda: (first_block,), digest, len(first_block), headers)
+        return _put_with_digest(
+            client, url, lambda: (first_block,), digest, len(first_block), headers
+        )
     hasher = blake3()
     unsent_blocks = [first_block]
 
@@ -108,19 +120,19 @@ def _upload_unseekable(
             sent_bytes += len(block)
             on_progress(sent_bytes)
             yield block
-            block = _read(stream, BLOCK)
+            block = _read_up_to(stream, BLOCK_BYTES)
 
-    response = client.ask("PUT", url, blocks=read_blocks, headers=headers)
-    _compare(response, hasher.hexdigest())
+    response = client.request("PUT", url, blocks=read_blocks, headers=headers)
+    _verify_digest(response, hasher.hexdigest())
     return response
 
 
-def relay(
+def copy_within_store(
     source: NodeClient,
     target: NodeClient,
     paths: tuple[StoredPath, StoredPath],
     version: str | None,
-    on_progress: Count,
+    on_progress: ProgressCallback,
 ) -> NodeAnswer:
     """Copy a file and its metadata within the store, through this client.
 
@@ -149,15 +161,15 @@ def relay(
                 yield block
 
         try:
-            response = target.ask("PUT", paths[1].url, blocks=read_blocks, headers=headers)
+            response = target.request("PUT", paths[1].url, blocks=read_blocks, headers=headers)
         except FileReplaced:
             continue
-        _compare(response, file.etag.strip('"'))
+        _verify_digest(response, file.etag.strip('"'))
         return response
     raise Failure("The file was repeatedly overwritten during the copy. Try again later.")
 
 
-def _put(
+def _put_with_digest(
     client: NodeClient,
     url: str,
     blocks: Callable[[], Iterator[bytes] | tuple[bytes, ...]],
@@ -167,10 +179,10 @@ def _put(
 ) -> NodeAnswer:
     headers = {**headers, "Content-Length": str(length), "X-Dynamo-SHA256": digest}
     try:
-        return client.ask("PUT", url, blocks=blocks, headers=headers)
+        return client.request("PUT", url, blocks=blocks, headers=headers)
     except Failure as failure:
         if failure.code == "digest_mismatch":
-            raise _changed() from None
+            raise _file_changed_error() from None
         raise
 
 
@@ -179,20 +191,22 @@ def _guess_type(name: str) -> dict[str, str]:
     return {"Content-Type": content_type} if content_type and not encoding else {}
 
 
-def _blocks(file: BinaryIO, start: int, length: int, on_progress: Count) -> Iterator[bytes]:
+def _read_blocks(
+    file: BinaryIO, start: int, length: int, on_progress: ProgressCallback
+) -> Iterator[bytes]:
     """Yield `length` bytes of a file, from the offset `start`."""
     file.seek(start)
     sent_bytes = 0
     while sent_bytes < length:
-        block = _read(file, min(BLOCK, length - sent_bytes))
+        block = _read_up_to(file, min(BLOCK_BYTES, length - sent_bytes))
         if not block:
-            raise _changed()
+            raise _file_changed_error()
         sent_bytes += len(block)
         on_progress(sent_bytes)
         yield block
 
 
-def _read(file: Readable, max_bytes: int) -> bytes:
+def _read_up_to(file: Readable, max_bytes: int) -> bytes:
     """Read up to `max_bytes`. `OSError` is wrapped, or it would look like a network error."""
     try:
         blocks = []
@@ -205,11 +219,11 @@ def _read(file: Readable, max_bytes: int) -> bytes:
         raise Failure(f"The file cannot be read: {error.strerror}.") from None
 
 
-def _changed() -> Failure:
+def _file_changed_error() -> Failure:
     return Failure("The file changed while it was copied. Copy it again.")
 
 
-def _compare(response: NodeAnswer, digest: str) -> None:
+def _verify_digest(response: NodeAnswer, digest: str) -> None:
     """Compare the digest of what was sent with that of what was stored."""
     stored_etag = response.json()["etag"]
     if len(stored_etag) == len(digest) and stored_etag != digest:

@@ -31,9 +31,9 @@ CURVE_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 
 HOST_NAME = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
 
-_BEGIN = datetime(2020, 1, 1, tzinfo=UTC)
-_END = datetime(2120, 1, 1, tzinfo=UTC)
-_NAME = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "dynamo cluster")])
+_CA_VALID_FROM = datetime(2020, 1, 1, tzinfo=UTC)
+_CA_VALID_UNTIL = datetime(2120, 1, 1, tzinfo=UTC)
+_CA_NAME = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "dynamo cluster")])
 
 
 def client_authorities(secrets: Sequence[str], cluster: str) -> bytes:
@@ -42,7 +42,7 @@ def client_authorities(secrets: Sequence[str], cluster: str) -> bytes:
     Java's keytool imports only the first certificate of a file. That must be the newest CA, which
     stays valid when the others are retired.
     """
-    return b"".join(_authority(secret, cluster) for secret in reversed(secrets))
+    return b"".join(_make_authority(secret, cluster) for secret in reversed(secrets))
 
 
 def other_authorities(pem: bytes) -> bytes:
@@ -51,11 +51,13 @@ def other_authorities(pem: bytes) -> bytes:
     return b"".join(
         certificate.public_bytes(Encoding.PEM)
         for certificate in certificates
-        if certificate.subject != _NAME
+        if certificate.subject != _CA_NAME
     )
 
 
-def issue(secret: str, cluster: str, hosts: Iterable[str], now: float) -> CertificateWithKey:
+def issue_server_certificate(
+    secret: str, cluster: str, hosts: Iterable[str], now: float
+) -> CertificateWithKey:
     """Issue a server certificate for these host names and addresses. `now` is Unix time."""
     authority_key = _authority_key(secret, cluster)
     key = ec.generate_private_key(CURVE)
@@ -65,7 +67,7 @@ def issue(secret: str, cluster: str, hosts: Iterable[str], now: float) -> Certif
     certificate = (
         x509.CertificateBuilder()
         .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "dynamo node")]))
-        .issuer_name(_NAME)
+        .issuer_name(_CA_NAME)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         # The clock of a client may be behind.
@@ -73,7 +75,7 @@ def issue(secret: str, cluster: str, hosts: Iterable[str], now: float) -> Certif
         .not_valid_after(today + timedelta(days=VALID_DAYS - 1))
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_usage(for_authority=False), critical=True)
+        .add_extension(_key_usage(for_authority=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
         .add_extension(issuer_id, critical=False)
         .sign(authority_key, hashes.SHA256())
@@ -90,29 +92,29 @@ def issue_chain(
     The first secret's CA signs the certificate. Each CA is cross-signed by the next (RFC 4210
     §4.4.1, "old with new") in one chain, because OpenSSL does not try alternative intermediates.
     """
-    leaf = issue(secrets[0], cluster, hosts, now)
+    leaf = issue_server_certificate(secrets[0], cluster, hosts, now)
     cross_certificates = (
-        _authority(old_secret, cluster, signed_with=new_secret)
+        _make_authority(old_secret, cluster, signed_with=new_secret)
         for old_secret, new_secret in pairwise(secrets)
     )
     return CertificateWithKey(leaf.certificate + b"".join(cross_certificates), leaf.key)
 
 
-def _authority(secret: str, cluster: str, signed_with: str = "") -> bytes:
+def _make_authority(secret: str, cluster: str, signed_with: str = "") -> bytes:
     key = _authority_key(secret, cluster)
     signer = _authority_key(signed_with or secret, cluster)
     builder = (
         x509.CertificateBuilder()
-        .subject_name(_NAME)
-        .issuer_name(_NAME)
+        .subject_name(_CA_NAME)
+        .issuer_name(_CA_NAME)
         .public_key(key.public_key())
         # All CAs share a name, and issuer and serial must be unique (RFC 5280 §4.1.2.2).
         .serial_number(x509.random_serial_number())
-        .not_valid_before(_BEGIN)
-        .not_valid_after(_END)
+        .not_valid_before(_CA_VALID_FROM)
+        .not_valid_after(_CA_VALID_UNTIL)
         # Go counts cross-signed certificates against a path length limit.
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .add_extension(_usage(for_authority=True), critical=True)
+        .add_extension(_key_usage(for_authority=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )
     if signed_with:
@@ -145,7 +147,7 @@ def _general_names(host: str) -> list[x509.GeneralName]:
     return [x509.DNSName(name), x509.DNSName(f"*.{name}")] if HOST_NAME.fullmatch(name) else []
 
 
-def _usage(*, for_authority: bool) -> x509.KeyUsage:
+def _key_usage(*, for_authority: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
         digital_signature=not for_authority,
         key_cert_sign=for_authority,

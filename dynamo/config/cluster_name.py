@@ -19,10 +19,10 @@ from dynamo.config.schema import Config
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.config.seed_inquiry import is_certified_by, open_cluster_name
 from dynamo.kernel.settings import Address, ClusterConfig
-from dynamo.kernel.wire.member_certificates import authority
+from dynamo.kernel.wire.member_certificates import make_ca_certificate
 from dynamo.runtime.paths import exists
 
-ADOPTED = "adopted_name"
+ADOPTED_NAME_FILE = "adopted_name"
 """The file under `secrets/` with the cluster name adopted from the seeds."""
 
 _COLOURS = (
@@ -46,7 +46,7 @@ def derive_name(seed: str) -> str:
     )
 
 
-def ask_name(seeds: Sequence[Address], secret: str) -> str | None:
+def discover_name(seeds: Sequence[Address], secret: str) -> str | None:
     """Return the seeds' cluster name, or None if it cannot be determined.
 
     `secret` is "" if the cluster may have none. This blocks for a few seconds at most.
@@ -54,7 +54,7 @@ def ask_name(seeds: Sequence[Address], secret: str) -> str | None:
     if not secret:
         return open_cluster_name(seeds)
     guess = derive_name(secret)
-    return guess if is_certified_by(seeds, authority(secret, guess)) else None
+    return guess if is_certified_by(seeds, make_ca_certificate(secret, guess)) else None
 
 
 def adopt_name(config: Config, host_name: str) -> Config:
@@ -67,15 +67,15 @@ def adopt_name(config: Config, host_name: str) -> Config:
     folder = config.node.data_dir
     if seeds and config.cluster.name == ClusterConfig().name and not exists(folder / "store"):
         secret = next(iter(with_secret(config).cluster.secrets), "")
-        if (name := ask_name(seeds, secret)) == derive_name(secret or host_name):
-            SecretFolder(folder).write(ADOPTED, f"{name}\n")
+        if (name := discover_name(seeds, secret)) == derive_name(secret or host_name):
+            SecretFolder(folder).write(ADOPTED_NAME_FILE, f"{name}\n")
     return with_adopted_name(config)
 
 
 def with_adopted_name(config: Config) -> Config:
     """Apply the previously adopted cluster name, if any."""
     is_default = config.cluster.name == ClusterConfig().name
-    name = SecretFolder(config.node.data_dir).read(ADOPTED) if is_default else None
+    name = SecretFolder(config.node.data_dir).read(ADOPTED_NAME_FILE) if is_default else None
     if not isinstance(name, str):
         return config
     cluster = msgspec.structs.replace(config.cluster, name=name)

@@ -16,7 +16,7 @@ def count_cores(root: Path = Path("/")) -> int:
     """
     if sys.platform != "linux":
         return 1
-    cores = min([len(os.sched_getaffinity(0)), *(cores for _, cores in _quotas(root))])
+    cores = min([len(os.sched_getaffinity(0)), *(cores for _, cores in _cpu_quotas(root))])
     return max(1, int(cores + 0.499))
 
 
@@ -32,7 +32,7 @@ def find_own_core(allowed_cores: Set[int], processes: int, index: int) -> int | 
 def find_memory_limit(root: Path = Path("/")) -> int | None:
     """Return this process's cgroup memory limit in bytes, or None if unlimited."""
     limits = []
-    for folder in _group_folders(root, "memory"):
+    for folder in _cgroup_folders(root, "memory"):
         for name in ("memory.max", "memory.limit_in_bytes"):
             with suppress(OSError, ValueError):  # A group without a limit may have "max".
                 limits.append(int((folder / name).read_text()))
@@ -41,12 +41,12 @@ def find_memory_limit(root: Path = Path("/")) -> int | None:
 
 def find_limited_groups(root: Path = Path("/")) -> list[Path]:
     """Return the directories of the cgroups that limit this process's CPU time."""
-    return [folder for folder, _ in _quotas(root)]
+    return [folder for folder, _ in _cpu_quotas(root)]
 
 
-def _quotas(root: Path) -> Iterator[tuple[Path, float]]:
+def _cpu_quotas(root: Path) -> Iterator[tuple[Path, float]]:
     """Yield each control group that has a limit, with that limit in cores."""
-    for folder in _group_folders(root, "cpu"):
+    for folder in _cgroup_folders(root, "cpu"):
         for files in (("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us")):
             # A group without a limit has "max" or -1 for its quota, or lacks the files.
             with suppress(OSError, ValueError):
@@ -56,7 +56,7 @@ def _quotas(root: Path) -> Iterator[tuple[Path, float]]:
                     yield folder, quota / period
 
 
-def _group_folders(root: Path, controller: str) -> Iterator[Path]:
+def _cgroup_folders(root: Path, controller: str) -> Iterator[Path]:
     """Yield the directories of this process's cgroups and their ancestors."""
     try:
         lines = (root / "proc/self/cgroup").read_text().splitlines()

@@ -16,9 +16,9 @@ from typing import Any
 
 from dynamo.config import webhooks
 from dynamo.config.schema import UNKNOWN_SOURCE, ConfigError
-from dynamo.config.validation import RULES, is_file, is_secret, is_text, shown
+from dynamo.config.validation import RULES, describe_value, is_file, is_secret, is_text
 from dynamo.config.variables import VARIABLE, as_template, find_templates
-from dynamo.config.yaml_text import find_key, parse, read_text, read_value
+from dynamo.config.yaml_text import find_key, parse_yaml, read_text, read_value
 from dynamo.runtime import paths
 from dynamo.text.decoding import unquote
 
@@ -46,7 +46,7 @@ VARIABLES = {
 }
 """Maps each environment variable, including short aliases, to the setting that it overrides."""
 
-_OF_WEBHOOK = re.compile(
+_WEBHOOK_VARIABLE = re.compile(
     rf"{variable_of(webhooks.SECTION)}_([\w.-]+?)_({'|'.join(webhooks.KEYS).upper()})"
 )
 _NOT_SETTINGS = re.compile(
@@ -59,25 +59,25 @@ links."""
 
 def key_of(variable: str) -> str:
     """Return the setting that an environment variable overrides, or ""."""
-    if match := _OF_WEBHOOK.fullmatch(variable):
+    if match := _WEBHOOK_VARIABLE.fullmatch(variable):
         name = match[1].lower() if match[1].isupper() else match[1]
         return f"{webhooks.SECTION}.{name}.{match[2].lower()}"
     return VARIABLES.get(variable, "")
 
 
-def override(values: Mapping[Any, Any], environ: Mapping[str, str]) -> Mapping[Any, Any]:
+def apply_overrides(values: Mapping[Any, Any], environ: Mapping[str, str]) -> Mapping[Any, Any]:
     """Return `values` with the overrides from `environ` applied.
 
     An unknown, unreferenced DYNAMO_ variable is probably misspelled, and raises `ConfigError`.
     """
-    _refuse_unknown(environ, only_used(values, environ))
+    _refuse_unknown(environ, referenced_variables(values, environ))
     merged_values = dict(values)
-    overrides = given_variables(environ)
+    overrides = find_overrides(environ)
     for variable, key in overrides.items():
         *sections, field = _split_key(key, merged_values)
         section = _copy_section(merged_values, sections)
         if section is not None:
-            section[field] = _value(variable, key, str(environ[variable]))
+            section[field] = _parse_variable(variable, key, str(environ[variable]))
             # KEY and KEY_file are alternatives, so overriding one removes the other.
             counterpart = (
                 field.removesuffix("_file") if field.endswith("_file") else f"{field}_file"
@@ -116,7 +116,7 @@ def _copy_section(values: dict[Any, Any], names: list[Any]) -> dict[Any, Any] | 
     return values
 
 
-def _value(variable: str, key: str, text: str) -> object:
+def _parse_variable(variable: str, key: str, text: str) -> object:
     """Convert a variable's text to a configuration value, without validating it."""
     if variable == SECRETS:
         if not isinstance(secrets := read_value(text), list):
@@ -124,7 +124,7 @@ def _value(variable: str, key: str, text: str) -> object:
         return secrets
     if key == webhooks.SECTION:
         return read_value(unquote(text))
-    if is_exact(key):
+    if is_taken_literally(key):
         return None if text == "null" and is_file(key) else as_template(text)
     text = unquote(text)
     if text == "null" or (text.startswith("[") and text.endswith("]")):
@@ -132,7 +132,7 @@ def _value(variable: str, key: str, text: str) -> object:
     return as_template(text)
 
 
-def is_exact(key: str) -> bool:
+def is_taken_literally(key: str) -> bool:
     """Return True if a setting's environment variable retains its whitespace and quotes.
 
     Stripping them could change an existing node's name or secret. Input file paths are stripped.
@@ -140,7 +140,7 @@ def is_exact(key: str) -> bool:
     return is_text(key) and (key == "log.audit" or not is_file(key))
 
 
-def locate(error: ConfigError, source: str, environ: Mapping[str, str]) -> ConfigError:
+def locate_error(error: ConfigError, source: str, environ: Mapping[str, str]) -> ConfigError:
     """Add the error's origin: the variable that set the key, or its line in `source`."""
     if error.source != UNKNOWN_SOURCE:
         return error
@@ -157,18 +157,22 @@ def locate(error: ConfigError, source: str, environ: Mapping[str, str]) -> Confi
     # A pipe can only be read once.
     if error.key and not error.line and paths.is_file(source, if_unknown=False):
         with suppress(ConfigError):
-            location = find_key(parse(read_text(source))[1], error.key)
+            location = find_key(parse_yaml(read_text(source))[1], error.key)
     if location is None:
         return ConfigError(error.key, error.problem, source, error.line)
     problem = error.problem
     line = error.line or location.line
     for value in location.values:
         scalar = value.value if value.style else read_value(value.value)
-        if value.value and not is_secret(error.key) and problem.startswith(f"{shown(scalar)} is "):
+        if (
+            value.value
+            and not is_secret(error.key)
+            and problem.startswith(f"{describe_value(scalar)} is ")
+        ):
             line = value.start_mark.line + 1
             if not isinstance(scalar, str):
                 # YAML reads `no` as false and `010` as 8, so quote the original text.
-                problem = value.value[:60] + problem.removeprefix(shown(scalar))
+                problem = value.value[:60] + problem.removeprefix(describe_value(scalar))
             break
     references = [name for value in location.values for name, _ in VARIABLE.findall(value.value)]
     if references and not any(name in problem for name in references):
@@ -176,7 +180,7 @@ def locate(error: ConfigError, source: str, environ: Mapping[str, str]) -> Confi
     return ConfigError(error.key, problem, source, line)
 
 
-def given_variables(environ: Mapping[str, str]) -> dict[str, str]:
+def find_overrides(environ: Mapping[str, str]) -> dict[str, str]:
     """Map each configuration variable in `environ` to the setting that it overrides."""
     overrides: dict[str, str] = {}
     for variable in sorted(environ):
@@ -190,7 +194,7 @@ def given_variables(environ: Mapping[str, str]) -> dict[str, str]:
     return overrides
 
 
-def only_used(values: Mapping[Any, Any], environ: Mapping[str, str]) -> dict[str, str]:
+def referenced_variables(values: Mapping[Any, Any], environ: Mapping[str, str]) -> dict[str, str]:
     """Return only the variables that the configuration references as `${NAME}`."""
     references = {name for _, text in find_templates(values) for name, _ in VARIABLE.findall(text)}
     return {name: text for name, text in environ.items() if name in references}
@@ -202,10 +206,10 @@ def _refuse_unknown(environ: Mapping[str, str], file_variables: Iterable[str]) -
     for variable in sorted(environ):
         has_prefix = variable.startswith(PREFIX) and not _NOT_SETTINGS.fullmatch(variable)
         if has_prefix and environ[variable] and not key_of(variable) and variable not in references:
-            raise ConfigError(variable, f"is not a setting; {_advise(variable)}", SOURCE)
+            raise ConfigError(variable, f"is not a setting; {_suggest_variable(variable)}", SOURCE)
 
 
-def _advise(variable: str) -> str:
+def _suggest_variable(variable: str) -> str:
     if "WEBHOOK" in variable:
         keys = ", ".join(webhooks.KEYS).upper()
         return f"write {variable_of(webhooks.SECTION)}_NAME_KEY, where KEY is one of {keys}"

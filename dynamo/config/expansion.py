@@ -13,8 +13,8 @@ from typing import Any
 
 from dynamo.config.schema import Config
 from dynamo.config.secret_folder import SecretFolder
-from dynamo.config.yaml_file import resolve
-from dynamo.config.yaml_text import parse, read_text, write_text
+from dynamo.config.yaml_file import resolve_config
+from dynamo.config.yaml_text import dump_yaml, parse_yaml, read_text
 from dynamo.kernel.settings import Address
 from dynamo.runtime.atomic_file import replace_file
 from dynamo.runtime.paths import exists
@@ -34,7 +34,7 @@ def expanded_values(config: Config, host: str, environ: Mapping[str, str]) -> di
     Raise `ConfigError` if the result is not valid.
     """
     assert config.file is not None
-    values = dict(parse(read_text(str(config.file)))[0])
+    values = dict(parse_yaml(read_text(str(config.file)))[0])
 
     def copy_section(name: str) -> dict[str, Any]:
         values[name] = section = dict(values.get(name) or {})
@@ -63,7 +63,7 @@ def expanded_values(config: Config, host: str, environ: Mapping[str, str]) -> di
         copy_section("gossip")["profile"] = "lan"
     values["access"] = "keys"
     values = {name: value for name, value in values.items() if value != {}}
-    resolve(values, environ, config.file.parent, config.node.name)
+    resolve_config(values, environ, config.file.parent, config.node.name)
     return values
 
 
@@ -77,12 +77,12 @@ def store_expansion(config: Config, values: Mapping[str, Any], secret: str) -> P
     file = config.file.resolve()
     if config.cluster.accepts_open:
         SecretFolder(config.node.data_dir).write("cluster", f"{secret}\n")
-    if values == parse(read_text(str(file)))[0]:
+    if values == parse_yaml(read_text(str(file)))[0]:
         return None
     backup_paths = (file.with_name(f"{file.name}.{number}") for number in count(1))
     backup = next(filterfalse(exists, backup_paths))
     mode = stat.S_IMODE(file.stat().st_mode)
     header = f"# `dynamo expand` has written this. The former file is {backup.name}.\n"
     replace_file(backup, file.read_bytes(), mode=mode, owner_of=file)
-    replace_file(file, (header + write_text(values)).encode(), mode=mode, owner_of=file)
+    replace_file(file, (header + dump_yaml(values)).encode(), mode=mode, owner_of=file)
     return backup

@@ -23,12 +23,12 @@ from dynamo.config.rotated_secrets import RotatedSecrets
 from dynamo.config.schema import Config, ConfigError
 from dynamo.config.secret_folder import SecretFolder, new_secret
 from dynamo.config.secret_strength import entropy_bits, is_weak
-from dynamo.config.seed_inquiry import SeedStatus, ask_seeds
+from dynamo.config.seed_inquiry import SeedStatus, probe_seeds
 from dynamo.kernel.settings import Address
-from dynamo.kernel.wire.member_certificates import authority
+from dynamo.kernel.wire.member_certificates import make_ca_certificate
 from dynamo.runtime.paths import exists
 
-MEMBERS = "members.pem"
+MEMBERS_CA_FILE = "members.pem"
 """The members' CA file under `secrets/`, written as soon as the node uses a secret."""
 
 OPEN_ACCESS = "open_access"
@@ -83,10 +83,10 @@ class Preparation:
         return attrs.evolve(self, config=config, rotated=rotated, certificate_secrets=secrets)
 
 
-def prepare(
+def prepare_secrets(
     config: Config,
     random_bytes: Callable[[int], bytes],
-    probe: Callable[[Iterable[Address], str], SeedStatus] = ask_seeds,
+    probe: Callable[[Iterable[Address], str], SeedStatus] = probe_seeds,
 ) -> Preparation:
     """Load or generate all secrets that the node needs.
 
@@ -108,7 +108,7 @@ def prepare(
             config = with_secret(config)
         if not _is_secret_settled(config):
             seed_status = probe(other_seeds(config), config.cluster.name)
-            _require_safety(config, seed_status)
+            _require_safe_secret(config, seed_status)
             if seed_status.has_no_keys and config.access is None and config.is_exposed:
                 folder.write(OPEN_ACCESS, OPEN_ACCESS_TEXT)
     config = with_inherited_access(config)
@@ -123,7 +123,7 @@ def prepare(
             # The cluster may have no token yet, if its nodes started together or never needed one.
             spare_token = new_secret(random_bytes)
     assert admin_token is None or isinstance(admin_token, str)
-    _prepare_members(config, folder)
+    _prepare_member_tls(config, folder)
     secrets = _certificate_secrets(config, folder, rotated, random_bytes)
     return Preparation(
         config,
@@ -147,17 +147,17 @@ def with_inherited_access(config: Config) -> Config:
     """Apply the `access` that the node has taken from its cluster, unless it sets its own."""
     if config.access is None and AccessMarkers(config.node.data_dir).needs_keys():
         return msgspec.structs.replace(config, access="keys")
-    if config.access is None and exists(SecretFolder(config.node.data_dir).where / OPEN_ACCESS):
+    if config.access is None and exists(SecretFolder(config.node.data_dir).path / OPEN_ACCESS):
         return msgspec.structs.replace(config, access="open")
     return config
 
 
-def _prepare_members(config: Config, folder: SecretFolder) -> None:
+def _prepare_member_tls(config: Config, folder: SecretFolder) -> None:
     """Record that the node has a secret. Raise `ConfigError` for `cluster.tls` without one."""
     cluster = config.cluster
     if cluster.secrets and not cluster.sends_open:
         store_member_authorities(folder, cluster.secrets, cluster.name)
-        folder.write_mark()
+        folder.write_marker()
     if cluster.tls.ca is not None and cluster.accepts_open:
         problem = "needs cluster.secret on all nodes, without null. It encrypts the gossip"
         raise ConfigError("cluster.tls", problem)
@@ -165,7 +165,10 @@ def _prepare_members(config: Config, folder: SecretFolder) -> None:
 
 def store_member_authorities(folder: SecretFolder, secrets: Iterable[str], cluster: str) -> None:
     """Write the members' CA file, which operators need when migrating to their own CA."""
-    folder.write(MEMBERS, b"".join(authority(secret, cluster) for secret in secrets).decode())
+    folder.write(
+        MEMBERS_CA_FILE,
+        b"".join(make_ca_certificate(secret, cluster) for secret in secrets).decode(),
+    )
 
 
 def is_unused(data_dir: Path) -> bool:
@@ -200,7 +203,7 @@ def _is_secret_settled(config: Config) -> bool:
     return cluster.secret == (None,) or not all(map(is_weak, cluster.secrets))
 
 
-def _require_safety(config: Config, seed_status: SeedStatus) -> None:
+def _require_safe_secret(config: Config, seed_status: SeedStatus) -> None:
     """Raise `ConfigError` for a missing or weak secret, unless the cluster is already running."""
     secrets = config.cluster.secrets
     if seed_status.is_running if secrets else seed_status.has_no_secret:
@@ -235,7 +238,9 @@ def _refuse_lost_secret(config: Config, folder: SecretFolder) -> None:
 
     Otherwise a mistake in the configuration would open the cluster port to everybody.
     """
-    marker_files = [path for path in (folder.where / MEMBERS, folder.mark) if exists(path)]
+    marker_files = [
+        path for path in (folder.path / MEMBERS_CA_FILE, folder.marker_file) if exists(path)
+    ]
     if config.cluster.secret or config.listen.cluster.is_loopback or not marker_files:
         return
     raise ConfigError(

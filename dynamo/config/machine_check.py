@@ -15,12 +15,12 @@ from typing import Any
 
 import msgspec
 
-from dynamo.config.environment import locate
+from dynamo.config.environment import locate_error
 from dynamo.config.schema import Config, ConfigError
 from dynamo.kernel.settings import Address
 from dynamo.runtime.paths import exists, is_dir
 
-_WHY = {
+_BIND_PROBLEMS = {
     errno.EADDRINUSE: "is in use by another process; if that is not this node, use another port",
     errno.EADDRNOTAVAIL: "is not an address of this machine; use one that is, or 0.0.0.0 for all",
     errno.EACCES: "may not be opened by this user; use a port above 1023",
@@ -50,13 +50,13 @@ def check_usable(config: Config, source: str, environ: Mapping[str, str] = {}) -
         except (socket.gaierror, UnicodeError):
             problem = f"{address.host} has no IP address; correct the name or use an IP address"
             refusal = ConfigError(f"listen.{key}", f"{problem}, e.g. 127.0.0.1")
-            raise locate(refusal, source, environ) from None
+            raise locate_error(refusal, source, environ) from None
         except OSError as error:
-            reason = _WHY.get(
+            reason = _BIND_PROBLEMS.get(
                 error.errno or 0, f"cannot be opened ({os.strerror(error.errno or 0)})"
             )
             refusal = ConfigError(f"listen.{key}", f"{address} {reason}")
-            raise locate(refusal, source, environ) from None
+            raise locate_error(refusal, source, environ) from None
     return msgspec.structs.replace(config, listen=msgspec.structs.replace(config.listen, **listen))
 
 

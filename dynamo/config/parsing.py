@@ -24,18 +24,18 @@ from dynamo.config.validation import (
     ADDRESS_SYNTAX,
     MEMORY_BYTES_MIN,
     RULES,
-    check,
     check_relations,
+    check_setting,
+    describe_value,
+    invalid_value_error,
     is_text,
-    misread,
-    refused,
-    shown,
+    quantity_error,
 )
 from dynamo.config.webhooks import read_webhooks
 from dynamo.kernel.hosts import PROCESSES_MAX
 from dynamo.kernel.settings import Address, LimitsConfig, MemberTlsConfig
 from dynamo.text.decoding import has_variable
-from dynamo.text.values import Misread, describe_type, read_values
+from dynamo.text.values import MalformedQuantity, describe_type, read_values
 
 PROCESS_BYTES = 100 * 1024**2
 """The memory budget per process and supervisor for `processes: auto`, excluding request bodies."""
@@ -45,7 +45,9 @@ _SECTIONS = {
     for section in msgspec.structs.fields(Config)
     if any(key.startswith(f"{section.name}.") for key in RULES)
 }
-_INNER = {"cluster.tls": tuple(field.name for field in msgspec.structs.fields(MemberTlsConfig))}
+_NESTED_SECTIONS = {
+    "cluster.tls": tuple(field.name for field in msgspec.structs.fields(MemberTlsConfig))
+}
 """The keys of nested sections."""
 
 _INVISIBLE = "has an invisible character; type the key and the spaces before it again"
@@ -53,7 +55,7 @@ _ACCESS = ("open", "keys")
 _ADDRESSES = ("listen.api", "listen.cluster", "advertise.api", "advertise.cluster")
 _OPTIONAL_ADDRESSES = ("listen.s3", "listen.admin", "advertise.s3")
 _LISTS = ("cluster.seeds", "advertise.names", "bootstrap.buckets", "http.trusted_proxies")
-_USUAL_PORTS = {"api": 8001, "cluster": 7001, "seeds": 7001, "s3": 9001, "admin": 8101}
+_DEFAULT_PORTS = {"api": 8001, "cluster": 7001, "seeds": 7001, "s3": 9001, "admin": 8101}
 _PATHS = (
     "tls.cert",
     "tls.key",
@@ -84,8 +86,8 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
 
     Relative paths start at the folder `base`. `host_name` is the default of `node.name`.
     """
-    sections = _known_sections(values)
-    access = _read_typed(sections, values.get("access"))
+    sections = _read_sections(values)
+    access = _convert_types(sections, values.get("access"))
     node = sections["node"]
     listen = sections["listen"]
     for key in ("api", "cluster"):
@@ -94,14 +96,16 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
             raise ConfigError(f"listen.{key}", f"is missing; give {ADDRESS_SYNTAX}, {rule.hint}")
     # These two values are needed here before the types are checked. A wrong type is reported below.
     if isinstance(node.setdefault("name", host_name), str):
-        check("node.name", node["name"])
+        check_setting("node.name", node["name"])
     node.setdefault("data_dir", f"./data/{node['name']}")
     if isinstance(node["data_dir"], str | Path):
-        check("node.data_dir", node["data_dir"])
+        check_setting("node.data_dir", node["data_dir"])
         node["data_dir"] = Path(os.path.abspath(base / node["data_dir"]))
     node["disks"] = _read_folders(node.get("disks"), base)
     if access is not None and access not in _ACCESS:
-        raise ConfigError("access", f"{shown(access)} is not a kind of access; use open or keys")
+        raise ConfigError(
+            "access", f"{describe_value(access)} is not a kind of access; use open or keys"
+        )
     if access is None and sections["bootstrap"].get("key_id"):
         access = "keys"
     for dotted_key in _PATHS:
@@ -109,7 +113,7 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
         path = sections[section].get(key)
         if isinstance(path, str):
             if "\0" in path:
-                raise refused(dotted_key, path)
+                raise invalid_value_error(dotted_key, path)
             sections[section][key] = Path(os.path.abspath(base / path))
     public_addresses = {key: address for key, address in listen.items() if key != "admin"}
     sections["advertise"] = {**public_addresses, **sections["advertise"]}
@@ -117,29 +121,31 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
     sections["events"]["webhooks"] = read_webhooks(sections["events"].get("webhooks"), base)
     _count_processes(node, sections["limits"])
     try:
-        top_sections = {name: section for name, section in sections.items() if name not in _INNER}
+        top_sections = {
+            name: section for name, section in sections.items() if name not in _NESTED_SECTIONS
+        }
         config = msgspec.convert({**top_sections, "access": access}, Config)
     except msgspec.ValidationError as error:
-        raise _wrong_type(sections, str(error)) from None
+        raise _wrong_type_error(sections, str(error)) from None
     for key in RULES:
         if key != "node.data_dir":
-            check(key, attrgetter(key)(config))
+            check_setting(key, attrgetter(key)(config))
     check_relations(config)
     return config
 
 
-def _read_typed(sections: dict[str, dict[str, Any]], access: object) -> object:
+def _convert_types(sections: dict[str, dict[str, Any]], access: object) -> object:
     """Convert strings in `sections` to their field types in place. Return `access` converted."""
     try:
         typed_values = read_values({**sections, "access": access}, describe_type(Config))
-    except Misread as error:
-        raise misread(error) from None
+    except MalformedQuantity as error:
+        raise quantity_error(error) from None
     for name in _SECTIONS:
         for key, value in typed_values[name].items():
             is_garbled = isinstance(value, str) and re.search("[\ud800-\udfff]", value)
             if is_garbled and not is_text(f"{name}.{key}"):
                 raise ConfigError(f"{name}.{key}", "is not UTF-8; type it again")
-        nested_keys = {key for key in sections[name] if f"{name}.{key}" in _INNER}
+        nested_keys = {key for key in sections[name] if f"{name}.{key}" in _NESTED_SECTIONS}
         sections[name].update(
             {key: value for key, value in typed_values[name].items() if key not in nested_keys}
         )
@@ -158,7 +164,7 @@ def _read_folders(value: object, base: Path) -> list[Path]:
         isinstance(path, str | Path) and str(path) and RULES["node.data_dir"].accepts(path)
         for path in paths
     ):
-        raise refused("node.disks", value)
+        raise invalid_value_error("node.disks", value)
     return [Path(os.path.abspath(base / path)) for path in paths]
 
 
@@ -188,38 +194,40 @@ def _count_processes(node: dict[str, Any], limits: dict[str, Any]) -> None:
         limits.setdefault("memory_bytes", body_budget(count))
 
 
-def _known_sections(values: Mapping[Any, Any]) -> dict[str, dict[str, Any]]:
+def _read_sections(values: Mapping[Any, Any]) -> dict[str, dict[str, Any]]:
     """Return every section as a new mapping. Raise `ConfigError` for an unknown key."""
     for name in values:
         if name not in _SECTIONS and name != "access":
-            raise _unknown(str(name), "")
-    sections = {name: _known_section(name, values.get(name)) for name in _SECTIONS}
-    for name in _INNER:
+            raise _unknown_key_error(str(name), "")
+    sections = {name: _read_section(name, values.get(name)) for name in _SECTIONS}
+    for name in _NESTED_SECTIONS:
         parent, _, key = name.partition(".")
-        sections[name] = sections[parent][key] = _known_section(name, sections[parent].get(key))
+        sections[name] = sections[parent][key] = _read_section(name, sections[parent].get(key))
     return sections
 
 
-def _known_section(name: str, content: object) -> dict[str, Any]:
-    valid_keys = _INNER.get(name) or _SECTIONS[name]
+def _read_section(name: str, content: object) -> dict[str, Any]:
+    valid_keys = _NESTED_SECTIONS.get(name) or _SECTIONS[name]
     if content is not None and not isinstance(content, Mapping):
         is_unspaced = isinstance(content, str) and re.match(rf"({'|'.join(valid_keys)})\b", content)
         if is_unspaced:
             raise ConfigError(name, "has no keys; write key: value, with a space after the colon")
-        raise ConfigError(name, f"is {shown(content)}; put keys under it: {', '.join(valid_keys)}")
+        raise ConfigError(
+            name, f"is {describe_value(content)}; put keys under it: {', '.join(valid_keys)}"
+        )
     section = dict(content or {})
     for key, value in list(section.items()):
         if isinstance(key, int) and value is None:
             problem = "has a number with a comma, which ends the value here; leave the comma out"
             raise ConfigError(name, problem)
         if key not in valid_keys:
-            raise _unknown(str(key), f"{name}.")
+            raise _unknown_key_error(str(key), f"{name}.")
         if value is None and f"{name}.{key}" in _NULL_IS_LEFT_OUT:
             del section[key]
     return section
 
 
-def _unknown(key: str, prefix: str) -> ConfigError:
+def _unknown_key_error(key: str, prefix: str) -> ConfigError:
     """Return the error for an unknown key, with a suggestion.
 
     The suggestion is the most similar key of the same section, or else of any section.
@@ -227,7 +235,9 @@ def _unknown(key: str, prefix: str) -> ConfigError:
     section = prefix.rstrip(".")
     dotted_key = f"{prefix}{key}"
     valid_keys = (
-        list(_INNER.get(section) or _SECTIONS[section]) if section else [*_SECTIONS, "access"]
+        list(_NESTED_SECTIONS.get(section) or _SECTIONS[section])
+        if section
+        else [*_SECTIONS, "access"]
     )
     owning_sections = [name.rpartition(".")[0] for name in RULES if name.rpartition(".")[2] == key]
     dotted_keys = {name.rpartition(".")[2]: name for name in RULES}
@@ -259,31 +269,33 @@ def _read_addresses(sections: dict[str, dict[str, Any]]) -> None:
         section, key = dotted_key.split(".")
         if dotted_key in _OPTIONAL_ADDRESSES and key not in sections[section]:
             continue
-        sections[section][key] = _address(dotted_key, sections[section][key])
+        sections[section][key] = _parse_address(dotted_key, sections[section][key])
     seeds = sections["cluster"].get("seeds", [])
     if not isinstance(seeds, list | tuple):
         if seeds is None:
             raise ConfigError("cluster.seeds", "is empty; list some members, or write [] for none")
-        raise refused("cluster.seeds", seeds)
-    sections["cluster"]["seeds"] = [_address("cluster.seeds", seed) for seed in seeds]
+        raise invalid_value_error("cluster.seeds", seeds)
+    sections["cluster"]["seeds"] = [_parse_address("cluster.seeds", seed) for seed in seeds]
 
 
-def _address(key: str, value: object) -> Address:
+def _parse_address(key: str, value: object) -> Address:
     if isinstance(value, Address):
         return value
     try:
         return Address.parse(value if isinstance(value, str) else "")
     except ValueError:
         if isinstance(value, str) and has_variable(value):
-            raise refused(key, value) from None
+            raise invalid_value_error(key, value) from None
         rule = RULES["listen.cluster" if key == "cluster.seeds" else key]
-        advice = _advise_address(key, value) or f"use {rule.hint}"
-        raise ConfigError(key, f"{shown(value)} is not {rule.what}; {advice}") from None
+        advice = _suggest_address(key, value) or f"use {rule.hint}"
+        raise ConfigError(
+            key, f"{describe_value(value)} is not {rule.description}; {advice}"
+        ) from None
 
 
-def _advise_address(key: str, value: object) -> str:
+def _suggest_address(key: str, value: object) -> str:
     """Suggest a correction for a malformed address, or return ""."""
-    port = _USUAL_PORTS[key.partition(".")[2]]
+    port = _DEFAULT_PORTS[key.partition(".")[2]]
     if isinstance(value, Mapping):
         return "write no space after its colon"
     text = str(value) if isinstance(value, str) or type(value) is int else ""
@@ -297,7 +309,7 @@ def _advise_address(key: str, value: object) -> str:
     return ""
 
 
-def _wrong_type(sections: Mapping[str, Mapping[str, Any]], message: str) -> ConfigError:
+def _wrong_type_error(sections: Mapping[str, Mapping[str, Any]], message: str) -> ConfigError:
     """Convert a msgspec type error into a `ConfigError` for the offending setting.
 
     msgspec's message ends with the setting's path, such as "... - at `$.cluster.partitions`".
@@ -307,4 +319,4 @@ def _wrong_type(sections: Mapping[str, Mapping[str, Any]], message: str) -> Conf
         return ConfigError("", "has a value of the wrong type; compare it with conf/node.yaml")
     section = match[1].rstrip(".")
     key = match[2]
-    return refused(f"{section}.{key}", sections[section].get(key))
+    return invalid_value_error(f"{section}.{key}", sections[section].get(key))

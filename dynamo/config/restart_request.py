@@ -10,7 +10,7 @@ from pathlib import Path
 
 from dynamo.runtime.paths import exists
 
-LOOK_S = 1.0
+POLL_INTERVAL_S = 1.0
 """The interval at which a node polls for the marker file."""
 
 

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from dynamo.config.schema import Config, ConfigError
-from dynamo.config.validation import check, is_secret
+from dynamo.config.validation import check_setting, is_secret
 from dynamo.config.variables import VARIABLE, Template
 from dynamo.runtime.paths import is_file
 from dynamo.text.decoding import decode_text
@@ -29,13 +29,13 @@ _KEYS = ("cluster.secret", "cluster.admin_token", "cluster.metrics_token", "boot
 def read_secrets(config: Config) -> Config:
     """Load the `*_file` secrets into the configuration, or raise `ConfigError`."""
     for key in _KEYS:
-        path = _file_of(config, key)
+        path = _secret_path(config, key)
         if path is None:
             continue
         try:
             keeps_bom = f"{key}_file" in config.verbatim
-            secret = read_secret(path, is_list=key == "cluster.secret", keeps_mark=keeps_bom)
-            check(key, secret)
+            secret = read_secret(path, is_list=key == "cluster.secret", keeps_bom=keeps_bom)
+            check_setting(key, secret)
         except OSError as error:
             problem = f"{path} cannot be read ({error.strerror}); give the path of a readable file"
             raise ConfigError(f"{key}_file", problem) from None
@@ -49,19 +49,19 @@ def read_secrets(config: Config) -> Config:
     return config
 
 
-def _file_of(config: Config, key: str) -> Path | None:
+def _secret_path(config: Config, key: str) -> Path | None:
     path: Path | None = attrgetter(f"{key}_file")(config)
     return path
 
 
-def find_marked(config: Config) -> Iterator[str]:
+def find_keys_with_bom(config: Config) -> Iterator[str]:
     """Yield the `cluster.*_file` keys whose files start with a byte order mark."""
     for key in _KEYS:
-        if key.startswith("cluster.") and has_mark(_file_of(config, key)):
+        if key.startswith("cluster.") and has_bom(_secret_path(config, key)):
             yield f"{key}_file"
 
 
-def has_mark(path: Path | None) -> bool:
+def has_bom(path: Path | None) -> bool:
     """Return True if a file begins with the byte order mark of UTF-8."""
     # A pipe can only be read once.
     with suppress(OSError):
@@ -72,18 +72,18 @@ def has_mark(path: Path | None) -> bool:
 
 
 def read_secret(
-    path: Path, *, is_list: bool, keeps_mark: bool = False
+    path: Path, *, is_list: bool, keeps_bom: bool = False
 ) -> str | tuple[str | None, ...]:
     """Return the secret in a file, or a tuple if there are several.
 
-    With `keeps_mark`, a byte order mark is part of the secret (`dynamo.config.verbatim`). Raise
+    With `keeps_bom`, a byte order mark is part of the secret (`dynamo.config.verbatim`). Raise
     `OSError` if the file cannot be read, and `ValueError` if its content is invalid.
     """
     with path.open("rb") as file:
         data = file.read(FILE_BYTES_MAX)
     try:
         # For compatibility, valid UTF-8 with NUL bytes is used as is.
-        is_raw = keeps_mark or (b"\0" in data and _is_utf8(data))
+        is_raw = keeps_bom or (b"\0" in data and _is_utf8(data))
         text = data.decode() if is_raw else decode_text(data)
     except ValueError:
         raise ValueError("is not text; give a UTF-8 file that contains only the secret") from None
@@ -104,20 +104,20 @@ def _is_utf8(data: bytes) -> bool:
 def has_secrets(values: Any) -> bool:
     """Return True if a configuration mapping contains a literal secret."""
     return isinstance(values, Mapping) and any(
-        (is_secret(str(key)) and _is_written_out(value)) or has_secrets(value)
+        (is_secret(str(key)) and _is_literal(value)) or has_secrets(value)
         for key, value in values.items()
     )
 
 
-def _is_written_out(secret: object) -> bool:
+def _is_literal(secret: object) -> bool:
     if isinstance(secret, list):
-        return any(map(_is_written_out, secret))
+        return any(map(_is_literal, secret))
     return bool(VARIABLE.sub(r"\2", secret) if isinstance(secret, Template) else secret)
 
 
-def files_open_to_others(config: Config) -> Iterator[Path]:
+def world_readable_secrets(config: Config) -> Iterator[Path]:
     """Yield the world-readable files that contain secrets."""
-    paths = [_file_of(config, key) for key in _KEYS]
+    paths = [_secret_path(config, key) for key in _KEYS]
     for path in (*paths, config.tls.key, config.cluster.tls.key, config.file_with_secrets):
         try:
             if path is not None and path.stat().st_mode & stat.S_IROTH:

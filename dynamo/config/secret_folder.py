@@ -31,14 +31,14 @@ import msgspec
 
 from dynamo.config.rotated_secrets import RotatedSecrets
 from dynamo.config.schema import ConfigError
-from dynamo.config.secret_files import has_mark, read_secret
-from dynamo.config.validation import check
+from dynamo.config.secret_files import has_bom, read_secret
+from dynamo.config.validation import check_setting
 from dynamo.config.verbatim import is_verbatim
-from dynamo.kernel.storage.disk.files import make_private_directory, remedy
+from dynamo.kernel.storage.disk.files import make_private_directory, suggest_remedy
 from dynamo.runtime.atomic_file import chown_like, replace_file
 
 SECRET_BYTES = 32
-MARK_TEXT = "This node has had the secret of its cluster, and does not start without one.\n"
+MARKER_TEXT = "This node has had the secret of its cluster, and does not start without one.\n"
 
 
 def new_secret(random_bytes: Callable[[int], bytes]) -> str:
@@ -55,11 +55,11 @@ class SecretFolder:
     data_dir: Path
 
     @property
-    def where(self) -> Path:
+    def path(self) -> Path:
         return self.data_dir / "secrets"
 
     @property
-    def mark(self) -> Path:
+    def marker_file(self) -> Path:
         """The marker file, outside `secrets/`, that records that the node uses a secret."""
         return self.data_dir / "needs_secret"
 
@@ -68,19 +68,19 @@ class SecretFolder:
 
         Raise `ConfigError` if the file is unreadable or invalid.
         """
-        path = self.where / name
+        path = self.path / name
         try:
-            keeps_bom = has_mark(path) and is_verbatim(self.data_dir, f"secrets/{name}")
-            secret = read_secret(path, is_list=name == "cluster", keeps_mark=keeps_bom)
+            keeps_bom = has_bom(path) and is_verbatim(self.data_dir, f"secrets/{name}")
+            secret = read_secret(path, is_list=name == "cluster", keeps_bom=keeps_bom)
             if name == "admin":
-                check("cluster.admin_token", secret)
+                check_setting("cluster.admin_token", secret)
             return secret
         except FileNotFoundError:
             return None
         except ConfigError as error:
             raise ConfigError("", f"{path}: {error.problem}") from None
         except OSError as error:
-            problem = f"{path} cannot be read ({error.strerror}); {remedy(error.errno)}"
+            problem = f"{path} cannot be read ({error.strerror}); {suggest_remedy(error.errno)}"
             raise ConfigError("", problem) from None
         except ValueError as error:
             # Without the secret of the cluster, nobody can read keys and encrypted files.
@@ -89,14 +89,14 @@ class SecretFolder:
 
     def write(self, name: str, text: str) -> None:
         """Durably write an owner-only file unless it is unchanged. May raise `ConfigError`."""
-        self._write(self.where / name, text)
+        self._write(self.path / name, text)
 
     def read_rotated(self) -> RotatedSecrets:
         """Return the content of the file `rotated`. Raise `ConfigError` if it cannot be used."""
         try:
             return msgspec.json.decode(str(self.read("rotated") or "{}"), type=RotatedSecrets)
         except msgspec.MsgspecError:
-            problem = f"{self.where / 'rotated'} is damaged. Copy it from another node"
+            problem = f"{self.path / 'rotated'} is damaged. Copy it from another node"
             raise ConfigError("", problem) from None
 
     def write_rotated(self, rotated: RotatedSecrets) -> None:
@@ -108,25 +108,27 @@ class SecretFolder:
         self.write("rotated", json.dumps(msgspec.structs.asdict(rotated)) + "\n")
 
     def delete(self, name: str) -> None:
-        (self.where / name).unlink(missing_ok=True)
+        (self.path / name).unlink(missing_ok=True)
 
-    def write_mark(self) -> None:
+    def write_marker(self) -> None:
         """Record that the cluster has a secret. Raise `ConfigError` on failure."""
-        self._write(self.mark, MARK_TEXT)
+        self._write(self.marker_file, MARKER_TEXT)
 
     def _write(self, path: Path, text: str) -> None:
         try:
             self._replace(path, text)
         except OSError as error:
             failed_path = error.filename or path
-            problem = f"{failed_path} cannot be written ({error.strerror}); {remedy(error.errno)}"
+            problem = (
+                f"{failed_path} cannot be written ({error.strerror}); {suggest_remedy(error.errno)}"
+            )
             raise ConfigError("", problem) from None
 
     def _replace(self, path: Path, text: str) -> None:
         make_private_directory(str(self.data_dir))
-        make_private_directory(str(self.where))
+        make_private_directory(str(self.path))
         with suppress(OSError):  # A file that cannot be read is replaced too.
             if path.read_bytes() == text.encode():
                 return
-        chown_like(self.data_dir, self.where)
+        chown_like(self.data_dir, self.path)
         replace_file(path, text.encode(), owner_of=self.data_dir)

@@ -19,9 +19,9 @@ import attrs
 from dynamo.kernel.settings import Address
 from dynamo.kernel.wire.member_certificates import certified_name
 
-PATIENCE_S = 3.0
+TIMEOUT_S = 3.0
 SEEDS_MAX = 16
-ANSWER_BYTES_MAX = 1024 * 1024
+RESPONSE_BYTES_MAX = 1024 * 1024
 
 T = TypeVar("T")
 
@@ -40,16 +40,16 @@ class SeedStatus:
     """True if the cluster also serves clients without an access key."""
 
 
-def ask_seeds(seeds: Iterable[Address], cluster_name: str) -> SeedStatus:
+def probe_seeds(seeds: Iterable[Address], cluster_name: str) -> SeedStatus:
     """Probe the seeds. This blocks for a few seconds at most."""
-    statuses = _ask_each(seeds, lambda seed: _ask(seed, cluster_name))
+    statuses = _probe_all(seeds, lambda seed: _probe_seed(seed, cluster_name))
     return max(statuses, key=attrs.astuple, default=SeedStatus())
 
 
 def open_cluster_name(seeds: Iterable[Address]) -> str | None:
     """Return the seeds' cluster name, if a seed reveals it without a secret."""
     return next(
-        filter(None, _ask_each(seeds, lambda seed: _hello_field(seed, "cluster_name"))), None
+        filter(None, _probe_all(seeds, lambda seed: _fetch_hello_field(seed, "cluster_name"))), None
     )
 
 
@@ -61,14 +61,16 @@ def has_seed_named(seeds: Iterable[Address], name: str) -> bool:
     subject = certified_name(name).encode()
 
     def is_named(seed: Address) -> bool:
-        return subject in _certificate(seed, context) or _hello_field(seed, "name") == name
+        return (
+            subject in _fetch_certificate(seed, context) or _fetch_hello_field(seed, "name") == name
+        )
 
-    return any(_ask_each(seeds, is_named))
+    return any(_probe_all(seeds, is_named))
 
 
-def _hello_field(seed: Address, field: str) -> str | None:
+def _fetch_hello_field(seed: Address, field: str) -> str | None:
     """Return a field of a seed's unauthenticated `/peer/hello` response, or None."""
-    status, body = _get(seed, "/peer/hello")
+    status, body = _http_get(seed, "/peer/hello")
     try:
         return str(json.loads(body)[field]) if status == 200 else None
     except (ValueError, KeyError, TypeError):
@@ -80,39 +82,39 @@ def is_certified_by(seeds: Iterable[Address], authority: bytes) -> bool:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False  # A member's certificate has its name, and no address.
     context.load_verify_locations(cadata=authority.decode())
-    return any(_ask_each(seeds, lambda seed: _certificate(seed, context)))
+    return any(_probe_all(seeds, lambda seed: _fetch_certificate(seed, context)))
 
 
-def _certificate(seed: Address, context: ssl.SSLContext) -> bytes:
+def _fetch_certificate(seed: Address, context: ssl.SSLContext) -> bytes:
     """Return the certificate of a seed in DER, or b"" if it has none that `context` accepts."""
     try:
-        with socket.create_connection(seed, PATIENCE_S) as tcp, context.wrap_socket(tcp) as tls:
+        with socket.create_connection(seed, TIMEOUT_S) as tcp, context.wrap_socket(tcp) as tls:
             return tls.getpeercert(binary_form=True) or b""
     except (OSError, UnicodeError):
         return b""
 
 
-def _ask_each(seeds: Iterable[Address], probe: Callable[[Address], T]) -> list[T]:
+def _probe_all(seeds: Iterable[Address], probe: Callable[[Address], T]) -> list[T]:
     with ThreadPoolExecutor(SEEDS_MAX) as threads:
         return list(threads.map(probe, list(seeds)[:SEEDS_MAX]))
 
 
 def allows_anonymous_access(api: Address) -> bool:
     """Return True if the API at this address requires no access key."""
-    return _get(api, "/v1/cluster")[0] == 200
+    return _http_get(api, "/v1/cluster")[0] == 200
 
 
 def probe_access(api: Address) -> str:
     """Return the `access` of the node with this API address, or "" if it does not reveal it."""
-    status, body = _get(api, "/v1/access")
+    status, body = _http_get(api, "/v1/access")
     try:
         return "keys" if status in (401, 403) else str(json.loads(body)["access"])
     except (ValueError, KeyError, TypeError):
         return ""
 
 
-def _ask(seed: Address, cluster_name: str) -> SeedStatus:
-    status, body = _get(seed, "/peer/hello")
+def _probe_seed(seed: Address, cluster_name: str) -> SeedStatus:
+    status, body = _http_get(seed, "/peer/hello")
     try:
         member = json.loads(body)
         is_open = status == 200 and member["cluster_name"] == cluster_name
@@ -123,16 +125,16 @@ def _ask(seed: Address, cluster_name: str) -> SeedStatus:
         return SeedStatus(is_running=status is not None)
 
 
-def _get(address: Address, path: str) -> tuple[int | None, bytes]:
+def _http_get(address: Address, path: str) -> tuple[int | None, bytes]:
     """Return (status, body). The status is None if connecting fails, and 0 for invalid HTTP."""
-    connection = HTTPConnection(*address, timeout=PATIENCE_S)
+    connection = HTTPConnection(*address, timeout=TIMEOUT_S)
     status = None
     try:
         connection.connect()
         status = 0
         connection.request("GET", path)
         response = connection.getresponse()
-        return response.status, response.read(ANSWER_BYTES_MAX)
+        return response.status, response.read(RESPONSE_BYTES_MAX)
     except (OSError, HTTPException, UnicodeError):
         return status, b""
     finally:

@@ -71,7 +71,7 @@ def settings_for_new_node(config: Config) -> NewNodeSettings:
     }
     file_keys = tuple(key for key, value in changed_values.items() if _refers_to_file(value))
     values = {
-        key: _as_written(value) for key, value in changed_values.items() if key not in file_keys
+        key: _to_file_value(value) for key, value in changed_values.items() if key not in file_keys
     }
     return NewNodeSettings(values, file_keys)
 
@@ -82,13 +82,13 @@ def _refers_to_file(value: object) -> bool:
     return isinstance(value, Path)
 
 
-def _as_written(value: object) -> object:
+def _to_file_value(value: object) -> object:
     if isinstance(value, Address):
         # Another machine cannot bind this one's address, and a wildcard could expose the port.
         is_portable = value.is_wildcard or value.is_loopback
         return str(value if is_portable else value._replace(host="127.0.0.1"))
     if isinstance(value, dict):
-        return {name: _as_written(webhook) for name, webhook in value.items()}
+        return {name: _to_file_value(webhook) for name, webhook in value.items()}
     if isinstance(value, Webhook):
         defaults = msgspec.structs.asdict(Webhook(url=""))
         fields = msgspec.structs.asdict(value).items()

@@ -18,7 +18,7 @@ from dynamo.config.webhooks import SECTION as WEBHOOKS
 from dynamo.config.yaml_text import format_value
 
 
-def invitation(config: Config) -> str:
+def format_invite_command(config: Config) -> str:
     """Return the command that adds a node to this node's cluster, on another machine.
 
     The configuration must have the secret of the cluster, if there is one.
@@ -34,7 +34,7 @@ def invitation(config: Config) -> str:
 
 
 def list_manual_steps(config: Config) -> Iterator[str]:
-    """Yield what the operator must add to the `invitation`."""
+    """Yield what the operator must add to the `format_invite_command`."""
     file_keys = settings_for_new_node(config).files
     if options := [f"--set {key}=FILE" for key in file_keys if key != WEBHOOKS]:
         yield (
@@ -57,12 +57,12 @@ def _format_option(value: object) -> str:
     return format_value(value) if is_syntax else value
 
 
-def credential(secret: str, file: Path | None) -> str:
+def format_credential(secret: str, file: Path | None) -> str:
     """Return a shell expression for a secret, which reads it from `file` if that is given."""
     return quote(secret) if file is None else f'"$(cat {quote(str(file))})"'
 
 
-def login(preparation: Preparation, variable: str, expression: str) -> str:
+def format_login_command(preparation: Preparation, variable: str, expression: str) -> str:
     """Return the `dynamo login` command, with `variable` set to a shell expression."""
     words = [f"{variable}={expression}", "dynamo", "login", quote(node_url(preparation))]
     if preparation.certificate_secrets:
@@ -70,7 +70,7 @@ def login(preparation: Preparation, variable: str, expression: str) -> str:
     return " ".join(words)
 
 
-def curl(preparation: Preparation, expression: str, method: str, path: str) -> str:
+def format_curl_command(preparation: Preparation, expression: str, method: str, path: str) -> str:
     """Return a curl command that authenticates with a shell expression."""
     words = ["curl", "-X", method, "-H", f"'Authorization: Bearer '{expression}"]
     if not expression.startswith(("'", '"')):
@@ -87,4 +87,4 @@ def node_url(preparation: Preparation) -> str:
 
 
 def _authority_file(preparation: Preparation) -> object:
-    return SecretFolder(preparation.config.node.data_dir).where / "ca.pem"
+    return SecretFolder(preparation.config.node.data_dir).path / "ca.pem"

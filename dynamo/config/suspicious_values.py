@@ -15,26 +15,35 @@ from typing import Any
 
 import yaml
 
-from dynamo.config.environment import SECRETS, given_variables, is_exact
+from dynamo.config.environment import SECRETS, find_overrides, is_taken_literally
 from dynamo.config.schema import Config, ConfigError
-from dynamo.config.validation import NOT_REPLACED, RULES, is_file, is_secret, is_text, shown
+from dynamo.config.validation import (
+    RULES,
+    UNEXPANDED_VARIABLE,
+    describe_value,
+    is_file,
+    is_secret,
+    is_text,
+)
 from dynamo.config.variables import Template, as_template, expand_text, find_templates
-from dynamo.config.yaml_text import Written
+from dynamo.config.yaml_text import SettingLocation
 from dynamo.text.decoding import has_variable
 from dynamo.text.quantities import refuse_ambiguous_minutes
 
-_OF_TEXTS = (
+_TEXT_TYPOS = (
     (r"^[“”„‘’«»]|[“”‘’«»]$", "has curly quotes, which become part of it; leave them out"),
     (r"^\s|\s$|[\u200b\ufeff]", "has an invisible character; type it again"),
     (r"^<.*>$", "is a placeholder; write the real value"),
 )
-_OF_NAMES = (
+_NAME_TYPOS = (
     (r"^~/", "has a ~, which is not expanded; write the whole path"),
     (r"[,;]$", "ends with a comma or a semicolon, which becomes part of it; leave it out"),
     (r"\S#\s", "has a comment, which becomes part of it; put a space before the #"),
 )
-_OF_OPTIONAL = ((r"(?i)^(none|nil|null)$", "is read as literal text; for no value, omit the key"),)
-_OF_VARIABLES = ((r"""^(["']).*\1$""", "has quotes, which become part of it; leave them out"),)
+_OPTIONAL_TYPOS = (
+    (r"(?i)^(none|nil|null)$", "is read as literal text; for no value, omit the key"),
+)
+_VARIABLE_TYPOS = ((r"""^(["']).*\1$""", "has quotes, which become part of it; leave them out"),)
 
 _RETENTIONS = (("limits", "deleted_bucket_grace"), ("events", "keep_seconds"))
 """The (section, key) of each retention setting, where a typo could delete data early."""
@@ -43,23 +52,25 @@ _RETENTIONS = (("limits", "deleted_bucket_grace"), ("events", "keep_seconds"))
 def find_suspicious_values(
     config: Config,
     values: Mapping[Any, Any],
-    keys: Mapping[str, Written],
+    keys: Mapping[str, SettingLocation],
     environ: Mapping[str, str],
 ) -> Iterator[ConfigError]:
     """Yield an error for each suspicious value in the file's `keys` or in `environ`.
 
     `values` is the merged configuration before variable expansion.
     """
-    variables = given_variables(environ).items()
+    variables = find_overrides(environ).items()
     texts = {
-        key: "" if name == SECRETS or not is_exact(key) else as_template(str(environ[name]))
+        key: ""
+        if name == SECRETS or not is_taken_literally(key)
+        else as_template(str(environ[name]))
         for name, key in variables
     }
     texts.update(find_templates(values))
     for key, text in texts.items():
         if key not in config.verbatim and not (is_file(key) and text == "null"):
             expanded_text = expand_text(key, text, environ) if isinstance(text, Template) else text
-            if problem := _find_string_typo(key, expanded_text, _OF_VARIABLES):
+            if problem := _find_string_typo(key, expanded_text, _VARIABLE_TYPOS):
                 yield ConfigError(key, problem)
     for key, location in keys.items():
         if key not in texts and (key in RULES or is_secret(key)):
@@ -80,8 +91,9 @@ def find_ambiguous_values(
     for bucket in config.bootstrap.buckets:
         if ":" in bucket:  # Some MinIO container images accept NAME:POLICY.
             problem = (
-                f"{shown(bucket)} creates a private bucket with a colon in its name, because "
-                "NAME:POLICY is not supported; if you meant a policy, remove the suffix"
+                f"{describe_value(bucket)} creates a private bucket with a colon in its name, "
+                "because NAME:POLICY is not supported; if you meant a policy, remove the "
+                "suffix"
             )
             yield ConfigError("bootstrap.buckets", problem)
     for section, name in _RETENTIONS:
@@ -92,7 +104,7 @@ def find_ambiguous_values(
             try:
                 refuse_ambiguous_minutes(text)
             except ValueError as error:
-                problem = f"{shown(text)} deletes data after minutes, but {error}"
+                problem = f"{describe_value(text)} deletes data after minutes, but {error}"
                 yield ConfigError(key, problem)
 
 
@@ -124,14 +136,14 @@ def _find_string_typo(key: str, text: str, extra_rules: tuple[tuple[str, str], .
     """Return why a string value looks like a typo, or ""."""
     if not is_text(key):
         return ""
-    rules = [*extra_rules, *_OF_TEXTS]
+    rules = [*extra_rules, *_TEXT_TYPOS]
     if not is_secret(key):
-        rules += _OF_NAMES
+        rules += _NAME_TYPOS
     if key not in ("node.zone", "cluster.name"):
-        rules += _OF_OPTIONAL
-    label = "the value" if is_secret(key) else shown(text)
+        rules += _OPTIONAL_TYPOS
+    label = "the value" if is_secret(key) else describe_value(text)
     if key.endswith(("name", "zone")) and not unicodedata.is_normalized("NFC", text):
         return f"{label} has a combining accent (it is not in Unicode NFC form); type it again"
     if has_variable(text):
-        return f"{label} {NOT_REPLACED}"
+        return f"{label} {UNEXPANDED_VARIABLE}"
     return next((f"{label} {advice}" for pattern, advice in rules if re.search(pattern, text)), "")

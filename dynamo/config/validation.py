@@ -32,7 +32,7 @@ from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.settings import GossipConfig, ReplicationConfig
 from dynamo.text.decoding import has_variable
 from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
-from dynamo.text.values import Misread
+from dynamo.text.values import MalformedQuantity
 
 NAME_BYTES_MAX = 128
 PARTITIONS_MAX = 1 << 16
@@ -48,7 +48,7 @@ SECONDS_RANGE = (0.001, 1_000_000_000)
 _NAME_KEYS = ("name", "zone", "data_dir", "key_id")
 _FILE_KEYS = ("_file", "audit", ".ca", ".cert", ".key")
 
-NOT_REPLACED = "has an unexpanded variable; write it like ${NAME} or ${NAME:-DEFAULT}"
+UNEXPANDED_VARIABLE = "has an unexpanded variable; write it like ${NAME} or ${NAME:-DEFAULT}"
 
 _RANGES = {
     "node.weight": (0.001, 1000),
@@ -59,8 +59,8 @@ _RANGES = {
 
 
 @attrs.frozen
-class Rule:
-    what: str
+class SettingRule:
+    description: str
     """A description of a valid value, which the error text puts after "is not"."""
 
     hint: str
@@ -94,65 +94,67 @@ def _is_network(text: object) -> bool:
         return False
 
 
-def _positive(value: float | None) -> bool:
+def _is_positive(value: float | None) -> bool:
     return value is None or 0 < value < math.inf
 
 
-def _count(value: int | str) -> bool:
+def _is_quorum_count(value: int | str) -> bool:
     return value == "quorum" or (isinstance(value, int) and value >= 1)
 
 
 _NAME = f"a name of 1 to {NAME_BYTES_MAX} bytes without control characters or '/'"
 ADDRESS_SYNTAX = "an address host:port with a port of 1 to 65535"
 _SECONDS = "a number of seconds above 0"
-_WHOLE = "a whole number of 0 or more"
+_NON_NEGATIVE = "a whole number of 0 or more"
 _FACTOR = "a number above 0"
 _COUNT = "a whole number of 1 or more, or quorum"
 
 TOKEN_CHARS_MIN = 16
-_TOKEN = Rule(
+_TOKEN = SettingRule(
     f"a string of at least {TOKEN_CHARS_MIN} characters",
     "a long random string, or null for none",
     lambda value: value is None or len(value) >= TOKEN_CHARS_MIN,
 )
-_FILE = Rule("the path of a file", "e.g. /etc/dynamo/secret, or null for none")
-_PEM_FILE = Rule("the path of a PEM file", "e.g. /etc/dynamo/cert.pem, or null for none")
+_FILE = SettingRule("the path of a file", "e.g. /etc/dynamo/secret, or null for none")
+_PEM_FILE = SettingRule("the path of a PEM file", "e.g. /etc/dynamo/cert.pem, or null for none")
 
-RULES: dict[str, Rule] = {
-    "node.name": Rule(
+RULES: dict[str, SettingRule] = {
+    "node.name": SettingRule(
         f"{_NAME} or '~'", "e.g. n1", lambda value: _is_name(value) and "~" not in value
     ),
-    "node.data_dir": Rule(
+    "node.data_dir": SettingRule(
         "a directory path (~ is not expanded)",
         "e.g. ./data/n1",
         lambda value: str(value).isprintable() and not str(value).startswith("~"),
     ),
-    "node.zone": Rule(_NAME, "e.g. z1", _is_name),
-    "node.weight": Rule("a number above 0", "e.g. 1.0", _positive),
-    "node.processes": Rule(
+    "node.zone": SettingRule(_NAME, "e.g. z1", _is_name),
+    "node.weight": SettingRule("a number above 0", "e.g. 1.0", _is_positive),
+    "node.processes": SettingRule(
         f"a whole number from 1 to {PROCESSES_MAX}, or auto",
         "e.g. 4, or auto for one per core",
         lambda value: 1 <= value <= PROCESSES_MAX,
     ),
-    "node.disks": Rule(
+    "node.disks": SettingRule(
         f"a list of up to {PROCESSES_MAX - 1} different directories (~ is not expanded)",
         "e.g. [/mnt/disk1, /mnt/disk2]",
         lambda value: len(set(value)) == len(value) < PROCESSES_MAX,
     ),
-    "node.compress": Rule("true or false", "one of these words"),
-    "listen.api": Rule(ADDRESS_SYNTAX, 'e.g. 127.0.0.1:8001 or "[::1]:8001"'),
-    "listen.cluster": Rule(ADDRESS_SYNTAX, 'e.g. 127.0.0.1:7001 or "[::1]:7001"'),
-    "advertise.api": Rule(ADDRESS_SYNTAX, 'e.g. 192.0.2.10:8001 or "[2001:db8::1]:8001"'),
-    "advertise.cluster": Rule(ADDRESS_SYNTAX, 'e.g. 192.0.2.10:7001 or "[2001:db8::1]:7001"'),
-    "listen.s3": Rule(ADDRESS_SYNTAX, "e.g. 127.0.0.1:9001, or null for none"),
-    "listen.admin": Rule(ADDRESS_SYNTAX, "e.g. 127.0.0.1:8101, or null for none"),
-    "advertise.s3": Rule(ADDRESS_SYNTAX, "e.g. 192.0.2.10:9001, or null for none"),
-    "advertise.names": Rule(
+    "node.compress": SettingRule("true or false", "one of these words"),
+    "listen.api": SettingRule(ADDRESS_SYNTAX, 'e.g. 127.0.0.1:8001 or "[::1]:8001"'),
+    "listen.cluster": SettingRule(ADDRESS_SYNTAX, 'e.g. 127.0.0.1:7001 or "[::1]:7001"'),
+    "advertise.api": SettingRule(ADDRESS_SYNTAX, 'e.g. 192.0.2.10:8001 or "[2001:db8::1]:8001"'),
+    "advertise.cluster": SettingRule(
+        ADDRESS_SYNTAX, 'e.g. 192.0.2.10:7001 or "[2001:db8::1]:7001"'
+    ),
+    "listen.s3": SettingRule(ADDRESS_SYNTAX, "e.g. 127.0.0.1:9001, or null for none"),
+    "listen.admin": SettingRule(ADDRESS_SYNTAX, "e.g. 127.0.0.1:8101, or null for none"),
+    "advertise.s3": SettingRule(ADDRESS_SYNTAX, "e.g. 192.0.2.10:9001, or null for none"),
+    "advertise.names": SettingRule(
         "a list of host names without ports",
         "e.g. [store.example.com]",
         lambda value: all(re.fullmatch(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*\.?", n) for n in value),
     ),
-    "http.trusted_proxies": Rule(
+    "http.trusted_proxies": SettingRule(
         "a list of IP addresses or networks",
         "e.g. [192.0.2.5, 10.0.1.0/24]",
         lambda value: all(map(_is_network, value)),
@@ -162,18 +164,18 @@ RULES: dict[str, Rule] = {
     "cluster.tls.key": _PEM_FILE,
     "tls.cert": _PEM_FILE,
     "tls.key": _PEM_FILE,
-    "tls.required": Rule("true or false", "one of these words"),
-    "bootstrap.key_id": Rule(ID_RULE, "e.g. app", is_key_id),
-    "bootstrap.key_secret": Rule(SECRET_RULE, "a long random string", is_key_secret),
+    "tls.required": SettingRule("true or false", "one of these words"),
+    "bootstrap.key_id": SettingRule(ID_RULE, "e.g. app", is_key_id),
+    "bootstrap.key_secret": SettingRule(SECRET_RULE, "a long random string", is_key_secret),
     "bootstrap.key_secret_file": _FILE,
-    "bootstrap.buckets": Rule(
+    "bootstrap.buckets": SettingRule(
         "a list of bucket names without slashes",
         "e.g. [photos, logs]",
         lambda value: all(map(_is_bucket, value)),
     ),
-    "cluster.name": Rule(_NAME, "e.g. demo", _is_name),
-    "cluster.seeds": Rule("a list of addresses host:port", "e.g. [127.0.0.1:7001]"),
-    "cluster.secret": Rule(
+    "cluster.name": SettingRule(_NAME, "e.g. demo", _is_name),
+    "cluster.seeds": SettingRule("a list of addresses host:port", "e.g. [127.0.0.1:7001]"),
+    "cluster.secret": SettingRule(
         "a non-empty string, or a list of such strings",
         'e.g. "a long random text", or null for none',
         lambda value: len(value) > 0 and (isinstance(value, str) or "" not in value),
@@ -183,91 +185,97 @@ RULES: dict[str, Rule] = {
     "cluster.admin_token_file": _FILE,
     "cluster.metrics_token": _TOKEN,
     "cluster.metrics_token_file": _FILE,
-    "cluster.partitions": Rule(
+    "cluster.partitions": SettingRule(
         "a power of two",
         "e.g. 512 or 1024",
         lambda value: value > 0 and value & (value - 1) == 0,
     ),
-    "replication.n": Rule("a whole number of 1 or more", "e.g. 3", lambda value: value >= 1),
-    "replication.r": Rule(_COUNT, "e.g. quorum or 2", _count),
-    "replication.w": Rule(_COUNT, "e.g. quorum or 2", _count),
-    "replication.quorum": Rule("a kind of quorum", "sloppy or strict"),
-    "gossip.profile": Rule("a timing profile", "lan, wan or local"),
-    "gossip.probe_interval": Rule(_SECONDS, "e.g. 1.0", _positive),
-    "gossip.probe_timeout": Rule(_SECONDS, "e.g. 0.5", _positive),
-    "gossip.probe_deadline": Rule(_SECONDS, "e.g. 0.7", _positive),
-    "gossip.indirect_probes": Rule(_WHOLE, "e.g. 3", lambda value: value >= 0),
-    "gossip.stream_probe": Rule("true or false", "one of these words"),
-    "gossip.suspicion_multiplier": Rule(_FACTOR, "e.g. 1.6", _positive),
-    "gossip.suspicion_max_multiplier": Rule(
+    "replication.n": SettingRule("a whole number of 1 or more", "e.g. 3", lambda value: value >= 1),
+    "replication.r": SettingRule(_COUNT, "e.g. quorum or 2", _is_quorum_count),
+    "replication.w": SettingRule(_COUNT, "e.g. quorum or 2", _is_quorum_count),
+    "replication.quorum": SettingRule("a kind of quorum", "sloppy or strict"),
+    "gossip.profile": SettingRule("a timing profile", "lan, wan or local"),
+    "gossip.probe_interval": SettingRule(_SECONDS, "e.g. 1.0", _is_positive),
+    "gossip.probe_timeout": SettingRule(_SECONDS, "e.g. 0.5", _is_positive),
+    "gossip.probe_deadline": SettingRule(_SECONDS, "e.g. 0.7", _is_positive),
+    "gossip.indirect_probes": SettingRule(_NON_NEGATIVE, "e.g. 3", lambda value: value >= 0),
+    "gossip.stream_probe": SettingRule("true or false", "one of these words"),
+    "gossip.suspicion_multiplier": SettingRule(_FACTOR, "e.g. 1.6", _is_positive),
+    "gossip.suspicion_max_multiplier": SettingRule(
         "a factor of 1 or more", "e.g. 6.0", lambda value: 1 <= value < math.inf
     ),
-    "gossip.confirmations": Rule(_WHOLE, "e.g. 3", lambda value: value >= 0),
-    "gossip.gossip_interval": Rule(_SECONDS, "e.g. 0.2", _positive),
-    "gossip.gossip_fanout": Rule("a whole number of 1 or more", "e.g. 3", _positive),
-    "gossip.retransmit_multiplier": Rule("a whole number of 1 or more", "e.g. 4", _positive),
-    "gossip.exchange_interval": Rule(_SECONDS, "e.g. 30.0", _positive),
-    "gossip.reconnect_interval": Rule(_SECONDS, "e.g. 10.0", _positive),
-    "gossip.seed_interval": Rule(_SECONDS, "e.g. 1.0", _positive),
-    "gossip.leave_linger": Rule(_SECONDS, "e.g. 1.0", _positive),
-    "repair.interval": Rule(_SECONDS, "e.g. 600.0", _positive),
-    "limits.max_object_bytes": Rule(
+    "gossip.confirmations": SettingRule(_NON_NEGATIVE, "e.g. 3", lambda value: value >= 0),
+    "gossip.gossip_interval": SettingRule(_SECONDS, "e.g. 0.2", _is_positive),
+    "gossip.gossip_fanout": SettingRule("a whole number of 1 or more", "e.g. 3", _is_positive),
+    "gossip.retransmit_multiplier": SettingRule(
+        "a whole number of 1 or more", "e.g. 4", _is_positive
+    ),
+    "gossip.exchange_interval": SettingRule(_SECONDS, "e.g. 30.0", _is_positive),
+    "gossip.reconnect_interval": SettingRule(_SECONDS, "e.g. 10.0", _is_positive),
+    "gossip.seed_interval": SettingRule(_SECONDS, "e.g. 1.0", _is_positive),
+    "gossip.leave_linger": SettingRule(_SECONDS, "e.g. 1.0", _is_positive),
+    "repair.interval": SettingRule(_SECONDS, "e.g. 600.0", _is_positive),
+    "limits.max_object_bytes": SettingRule(
         "a size of 1 byte or more", "e.g. 5GiB", lambda value: value >= 1
     ),
-    "limits.request_timeout": Rule(_SECONDS, "e.g. 10.0", _positive),
-    "limits.shutdown_delay": Rule(
+    "limits.request_timeout": SettingRule(_SECONDS, "e.g. 10.0", _is_positive),
+    "limits.shutdown_delay": SettingRule(
         "a number of seconds of 0 or more", "e.g. 5.0", lambda value: 0 <= value < math.inf
     ),
-    "limits.deleted_bucket_grace": Rule(
+    "limits.deleted_bucket_grace": SettingRule(
         "a time between 0 and 3650d", "e.g. 1d", lambda value: 0 <= value <= 3650 * 86400
     ),
-    "limits.shutdown_grace": Rule(
+    "limits.shutdown_grace": SettingRule(
         "a number of seconds of 0 or more", "e.g. 10.0", lambda value: 0 <= value < math.inf
     ),
-    "limits.background_latency": Rule(_SECONDS, "e.g. 0.05", _positive),
-    "limits.memory_bytes": Rule(
+    "limits.background_latency": SettingRule(_SECONDS, "e.g. 0.05", _is_positive),
+    "limits.memory_bytes": SettingRule(
         f"a size of {MEMORY_BYTES_MIN >> 20} MiB or more",
         "e.g. 256MiB",
         lambda value: value >= MEMORY_BYTES_MIN,
     ),
-    "limits.connections": Rule(
+    "limits.connections": SettingRule(
         "a whole number of 1 or more", "e.g. 10000", lambda value: value >= 1
     ),
-    "limits.silence_timeout": Rule(_SECONDS, "e.g. 20.0", _positive),
-    "limits.idle_timeout": Rule(_SECONDS, "e.g. 75.0", _positive),
-    "limits.key_share": Rule(
+    "limits.silence_timeout": SettingRule(_SECONDS, "e.g. 20.0", _is_positive),
+    "limits.idle_timeout": SettingRule(_SECONDS, "e.g. 75.0", _is_positive),
+    "limits.key_share": SettingRule(
         "a number above 0 and at most 1", "e.g. 0.8", lambda value: 0 < value <= 1
     ),
-    "limits.buckets": Rule("a whole number of 1 or more", "e.g. 10000", lambda value: value >= 1),
-    "limits.buckets_per_key": Rule(
+    "limits.buckets": SettingRule(
+        "a whole number of 1 or more", "e.g. 10000", lambda value: value >= 1
+    ),
+    "limits.buckets_per_key": SettingRule(
         "a whole number of 1 or more", "e.g. 1000", lambda value: value >= 1
     ),
-    "limits.settings_bytes": Rule(
+    "limits.settings_bytes": SettingRule(
         f"a size of {SETTINGS_BYTES_MIN >> 20} MiB or more",
         "e.g. 64MiB",
         lambda value: value >= SETTINGS_BYTES_MIN,
     ),
-    "repair.scrub_bytes_per_second": Rule(
+    "repair.scrub_bytes_per_second": SettingRule(
         "a rate of 1 byte per second or more", "e.g. 8MiB/s", lambda value: value >= 1
     ),
-    "repair.scrub_interval": Rule(_SECONDS, "e.g. 86400.0", _positive),
-    "repair.rebuild_after": Rule(_SECONDS, "e.g. 1h, or null for never", _positive),
-    "lifecycle.day_seconds": Rule(_SECONDS, "86400.0, or less for tests", _positive),
-    "events.keep_seconds": Rule(_SECONDS, "e.g. 604800.0", _positive),
-    "log.format": Rule("a format", "text or json"),
-    "log.level": Rule("a level", "critical, error, warn, info, debug or trace"),
-    "log.audit": Rule("the path of a file", "e.g. /var/log/dynamo/audit.log, or null for none"),
-    "log.audit_bytes": Rule(
+    "repair.scrub_interval": SettingRule(_SECONDS, "e.g. 86400.0", _is_positive),
+    "repair.rebuild_after": SettingRule(_SECONDS, "e.g. 1h, or null for never", _is_positive),
+    "lifecycle.day_seconds": SettingRule(_SECONDS, "86400.0, or less for tests", _is_positive),
+    "events.keep_seconds": SettingRule(_SECONDS, "e.g. 604800.0", _is_positive),
+    "log.format": SettingRule("a format", "text or json"),
+    "log.level": SettingRule("a level", "critical, error, warn, info, debug or trace"),
+    "log.audit": SettingRule(
+        "the path of a file", "e.g. /var/log/dynamo/audit.log, or null for none"
+    ),
+    "log.audit_bytes": SettingRule(
         "0 or a size of 1 MB or more", "e.g. 200MB", lambda value: value == 0 or value >= 1000**2
     ),
-    "log.audit_scope": Rule("a scope", "changes or all"),
+    "log.audit_scope": SettingRule("a scope", "changes or all"),
 }
 
 
-def check(key: str, value: Any) -> None:
+def check_setting(key: str, value: Any) -> None:
     """Raise `ConfigError` if the value has the right type but is not valid for `key`."""
     if not (value is None or RULES[key].accepts(value)):
-        raise refused(key, value)
+        raise invalid_value_error(key, value)
     if is_secret(key) and re.search("[\ud800-\udfff]", "".join(filter(None, value or ()))):
         raise ConfigError(key, "the value is not UTF-8; use letters and digits")
 
@@ -287,38 +295,40 @@ def is_text(key: str) -> bool:
     return is_secret(key) or is_file(key) or key.endswith(_NAME_KEYS)
 
 
-def refused(key: str, value: object) -> ConfigError:
+def invalid_value_error(key: str, value: object) -> ConfigError:
     """Return the error for a value that is not valid for `key`."""
     rule = RULES[key]
-    label = "the value" if is_secret(key) else shown(value)
+    label = "the value" if is_secret(key) else describe_value(value)
     if is_text(key) and value is not None and not isinstance(value, str | list | tuple | dict):
         return ConfigError(key, f"{label} is not text; put it in quotes")
     if isinstance(value, str) and has_variable(value):
-        return ConfigError(key, f"{label} {NOT_REPLACED}")
+        return ConfigError(key, f"{label} {UNEXPANDED_VARIABLE}")
     if key == "advertise.names" and isinstance(value, list | tuple):
         invalid_names = (
             name for name in value if not (isinstance(name, str) and rule.accepts([name]))
         )
         return ConfigError(
             key,
-            f"{shown(next(invalid_names, value))} is not a host name; use {rule.hint}, "
+            f"{describe_value(next(invalid_names, value))} is not a host name; use {rule.hint}, "
             "without a port",
         )
     if key == "http.trusted_proxies" and isinstance(value, list | tuple):
-        entry = shown(next((network for network in value if not _is_network(network)), value))
+        entry = describe_value(
+            next((network for network in value if not _is_network(network)), value)
+        )
         problem = "is not an IP address, or a network whose host bits are zero"
         return ConfigError(key, f"{entry} {problem}; use {rule.hint}")
-    return ConfigError(key, f"{label} is not {rule.what}; use {rule.hint}")
+    return ConfigError(key, f"{label} is not {rule.description}; use {rule.hint}")
 
 
-def misread(error: Misread) -> ConfigError:
+def quantity_error(error: MalformedQuantity) -> ConfigError:
     """Return the error for a value that looks like a quantity, but cannot be read."""
     if has_variable(error.value):
-        return ConfigError(error.path, f"{shown(error.value)} {NOT_REPLACED}")
-    return ConfigError(error.path, f"{shown(error.value)} {error}")
+        return ConfigError(error.path, f"{describe_value(error.value)} {UNEXPANDED_VARIABLE}")
+    return ConfigError(error.path, f"{describe_value(error.value)} {error}")
 
 
-def shown(value: object) -> str:
+def describe_value(value: object) -> str:
     """Return the value as it would look in the file, cut to one line of 60 characters."""
     if value is None or isinstance(value, bool):
         return {None: "null", True: "true", False: "false"}[value]
@@ -393,7 +403,7 @@ def _check_ranges(config: Config) -> None:
     """Raise `ConfigError` for an out-of-range number, such as an interval that would busy-loop."""
     for key, rule in RULES.items():
         value = attrgetter(key)(config)
-        low, high = _RANGES.get(key, SECONDS_RANGE if rule.what == _SECONDS else (-inf, inf))
+        low, high = _RANGES.get(key, SECONDS_RANGE if rule.description == _SECONDS else (-inf, inf))
         if isinstance(value, int | float) and not low <= value <= high:
             problem = f"{value} is out of range; use a number from {low} to {high}, {rule.hint}"
             raise ConfigError(key, problem)

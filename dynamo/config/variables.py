@@ -40,7 +40,7 @@ def find_templates(
                 yield f"{prefix}{name}", element
 
 
-def expand(
+def expand_variables(
     values: Mapping[Any, Any],
     environ: Mapping[str, str],
     verbatim: Container[str] = (),
@@ -62,7 +62,9 @@ def expand(
     for name, value in values.items():
         key = f"{prefix}{name}"
         if isinstance(value, Mapping) and levels > 1:
-            expanded_values[name] = expand(value, environ, verbatim, f"{key}.", levels - 1)
+            expanded_values[name] = expand_variables(
+                value, environ, verbatim, f"{key}.", levels - 1
+            )
         elif isinstance(value, list):
             expanded_values[name] = [
                 expansion for element in value for expansion in expand_value(key, element)

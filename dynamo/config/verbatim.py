@@ -14,12 +14,14 @@ from typing import Any
 
 from dynamo.config.schema import ConfigError
 from dynamo.config.validation import is_text
-from dynamo.config.variables import expand, find_templates, find_unset
+from dynamo.config.variables import expand_variables, find_templates, find_unset
 from dynamo.runtime.atomic_file import replace_file
 from dynamo.runtime.paths import exists, is_file
 
-NOTE = "verbatim"
-HEAD = "# These settings keep their pre-0.4.0 meaning. See docs/reference/configuration.md.\n"
+VERBATIM_FILE = "verbatim"
+FILE_HEADER = (
+    "# These settings keep their pre-0.4.0 meaning. See docs/reference/configuration.md.\n"
+)
 
 _IDENTITY = ("node.name", "node.zone", "node.data_dir", "cluster.name", "cluster.secret")
 """The settings whose change would separate a node from its data or its cluster."""
@@ -28,9 +30,9 @@ _IDENTITY = ("node.name", "node.zone", "node.data_dir", "cluster.name", "cluster
 def is_verbatim(data_dir: Path, key: str) -> bool:
     """Return True if the node in `data_dir` may depend on the pre-0.4.0 parsing of `key`."""
     try:
-        return key in (data_dir / NOTE).read_text("utf-8", "replace").split()
+        return key in (data_dir / VERBATIM_FILE).read_text("utf-8", "replace").split()
     except (OSError, ValueError) as error:
-        if is_file(data_dir / NOTE, if_unknown=False):
+        if is_file(data_dir / VERBATIM_FILE, if_unknown=False):
             problem = f"has a file that cannot be read ({error}); check its owner and its disk"
             raise ConfigError("node.data_dir", problem) from None
         # A directory that cannot be examined is refused later.
@@ -63,14 +65,16 @@ def find_verbatim(
     folder = find_folder(node)
     if f"node.{folder_key}" in candidate_keys and not is_verbatim(folder, f"node.{folder_key}"):
         candidate_keys.remove(f"node.{folder_key}")
-        folder = find_folder(expand({folder_key: node[folder_key]}, environ, prefix="node."))
+        folder = find_folder(
+            expand_variables({folder_key: node[folder_key]}, environ, prefix="node.")
+        )
     return {key for key in candidate_keys if is_verbatim(folder, key)}
 
 
 def record_verbatim(data_dir: Path, keys: Iterable[str]) -> None:
     """Write the `verbatim` file if it is missing. Call this before the store is created."""
-    path = data_dir / NOTE
-    text = HEAD + "".join(f"{key}\n" for key in sorted(keys))
+    path = data_dir / VERBATIM_FILE
+    text = FILE_HEADER + "".join(f"{key}\n" for key in sorted(keys))
     # A node with a full disk must start. It reads the same settings verbatim again.
     with suppress(OSError):
         if not exists(path):

@@ -10,12 +10,12 @@ from typing import Any
 
 from dynamo.config.schema import ConfigError, Webhook
 from dynamo.config.secret_files import read_secret
-from dynamo.config.validation import NOT_REPLACED, misread, shown
+from dynamo.config.validation import UNEXPANDED_VARIABLE, describe_value, quantity_error
 from dynamo.kernel.settings import Seconds
 from dynamo.text.decoding import has_variable
 from dynamo.text.pem import read_certificates
 from dynamo.text.urls import parse_url
-from dynamo.text.values import Misread, describe_type, read_values
+from dynamo.text.values import MalformedQuantity, describe_type, read_values
 
 SECTION = "events.webhooks"
 NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
@@ -36,7 +36,7 @@ def read_webhooks(section: object, base: Path) -> dict[str, Webhook]:
         name = str(yaml_key)  # MinIO's users call their first webhook 1.
         if isinstance(yaml_key, bool) or not NAME.fullmatch(name):
             problem = "is not a name; use up to 64 letters, digits, '_', '.' and '-', in quotes"
-            raise ConfigError(SECTION, f"{shown(yaml_key)} {problem}")
+            raise ConfigError(SECTION, f"{describe_value(yaml_key)} {problem}")
         webhooks[name] = _read_webhook(f"{SECTION}.{name}", values, base)
     return webhooks
 
@@ -66,8 +66,10 @@ def _read_webhook(section: str, values: object, base: Path) -> Webhook:
         except OSError as error:
             problem = f"{base / value} cannot be read ({error.strerror}); give a readable file"
             raise ConfigError(f"{section}.{key}", problem) from None
-        except Misread as error:
-            raise misread(Misread(f"{section}.{key}", error.value, str(error))) from None
+        except MalformedQuantity as error:
+            raise quantity_error(
+                MalformedQuantity(f"{section}.{key}", error.value, str(error))
+            ) from None
         except ValueError as error:
             raise ConfigError(f"{section}.{key}", str(error)) from None
     if "url" not in fields:
@@ -82,13 +84,15 @@ def _read_value(key: str, value: object, base: Path) -> object:
         allowed_types = (int, float) if key == "timeout" else (int,)
         value = read_values(value, describe_type(Seconds if key == "timeout" else int))
         if type(value) not in allowed_types or not low <= value <= high:  # type: ignore[operator]
-            raise ValueError(f"{shown(value)} is not valid; use a number from {low} to {high}")
+            raise ValueError(
+                f"{describe_value(value)} is not valid; use a number from {low} to {high}"
+            )
         return value
     if not isinstance(value, str) or not value or "\0" in value:
         raise ValueError("is not a string; put it in quotes")
     if key == "url":
         if has_variable(value) and "://" not in value:
-            raise ValueError(NOT_REPLACED)
+            raise ValueError(UNEXPANDED_VARIABLE)
         parse_url(value)
         return value
     if key == "ca":

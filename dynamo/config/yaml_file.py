@@ -10,21 +10,21 @@ from typing import Any
 
 import msgspec
 
-from dynamo.config.environment import locate, override
+from dynamo.config.environment import apply_overrides, locate_error
 from dynamo.config.first_start import other_seeds
 from dynamo.config.parsing import build
 from dynamo.config.schema import Config, ConfigError, Proxies
-from dynamo.config.secret_files import find_marked, has_mark, has_secrets, read_secrets
-from dynamo.config.seed_inquiry import ask_seeds
+from dynamo.config.secret_files import find_keys_with_bom, has_bom, has_secrets, read_secrets
+from dynamo.config.seed_inquiry import probe_seeds
 from dynamo.config.suspicious_values import (
     find_ambiguous_values,
     find_suspicious_values,
     is_harmful,
 )
-from dynamo.config.variables import expand
-from dynamo.config.verbatim import NOTE, find_verbatim, is_verbatim
-from dynamo.config.yaml_text import parse, read_text
-from dynamo.kernel.storage.disk.files import remedy
+from dynamo.config.variables import expand_variables
+from dynamo.config.verbatim import VERBATIM_FILE, find_verbatim, is_verbatim
+from dynamo.config.yaml_text import parse_yaml, read_text
+from dynamo.kernel.storage.disk.files import suggest_remedy
 from dynamo.runtime.paths import exists, is_dir
 
 NO_FILE = os.devnull
@@ -42,10 +42,10 @@ def load(
     file = Path(path).absolute()
     base = Path.cwd() if source == NO_FILE else file.parent
     try:
-        file_values, keys = parse(read_text(source))
-        if not (values := override(file_values, environ)):
+        file_values, keys = parse_yaml(read_text(source))
+        if not (values := apply_overrides(file_values, environ)):
             raise ConfigError("", "is empty; give at least listen.api and listen.cluster")
-        config = read_secrets(resolve(values, environ, base, host_name))
+        config = read_secrets(resolve_config(values, environ, base, host_name))
         _check_folder(config.node.data_dir)
         typos = list(find_suspicious_values(config, values, keys, environ))
         ambiguities = list(find_ambiguous_values(config, values, environ))
@@ -54,43 +54,46 @@ def load(
         if harmful_typo and not is_in_use:
             raise harmful_typo
     except ConfigError as error:
-        raise locate(error, source, environ) from None
+        raise locate_error(error, source, environ) from None
     warnings = [
-        *(_as_warning(locate(typo, source, environ), is_in_use) for typo in typos),
-        *(_as_warning(locate(ambiguity, source, environ), False) for ambiguity in ambiguities),
+        *(_format_typo_warning(locate_error(typo, source, environ), is_in_use) for typo in typos),
+        *(
+            _format_typo_warning(locate_error(ambiguity, source, environ), False)
+            for ambiguity in ambiguities
+        ),
     ]
     return msgspec.structs.replace(
         config,
         file=None if source == NO_FILE else file,
         proxies=Proxies.read(environ),
         file_with_secrets=file if has_secrets(file_values) else None,
-        doubts=(*warnings, *(_warn_of_verbatim(config, key) for key in config.verbatim)),
+        doubts=(*warnings, *(_verbatim_warning(config, key) for key in config.verbatim)),
     )
 
 
-def resolve(
+def resolve_config(
     values: Mapping[Any, Any], environ: Mapping[str, str], base: Path, host_name: str
 ) -> Config:
     """Expand the variables in `values`, and build the `Config`."""
     verbatim = find_verbatim(values, environ, base, host_name)
-    config = build(expand(values, environ, verbatim), base=base, host_name=host_name)
+    config = build(expand_variables(values, environ, verbatim), base=base, host_name=host_name)
     folder = config.node.data_dir
     stored_secrets = (f"secrets/{name}" for name in ("cluster", "admin"))
     keys_with_bom = (
-        *find_marked(config),
-        *(name for name in stored_secrets if has_mark(folder / name)),
+        *find_keys_with_bom(config),
+        *(name for name in stored_secrets if has_bom(folder / name)),
     )
     verbatim.update(key for key in keys_with_bom if is_verbatim(folder, key))
     return msgspec.structs.replace(config, verbatim=tuple(sorted(verbatim)))
 
 
-def _warn_of_verbatim(config: Config, key: str) -> str:
-    is_bom = key.startswith("secrets/") or key in find_marked(config)
+def _verbatim_warning(config: Config, key: str) -> str:
+    is_bom = key.startswith("secrets/") or key in find_keys_with_bom(config)
     effect = "its byte order mark is part of the secret" if is_bom else "${…} is not replaced"
     return (
         f"{key}: {effect}, because this node has run with a release before 0.4.0. If it had this "
         "value then, its data and its cluster may depend on it. If the value is new, delete the "
-        f"line {key} from {config.node.data_dir / NOTE}, and start the node again."
+        f"line {key} from {config.node.data_dir / VERBATIM_FILE}, and start the node again."
     )
 
 
@@ -98,10 +101,10 @@ def _is_in_use(config: Config) -> bool:
     """Return True if the node has data, or joins a running cluster. This may probe the seeds."""
     if exists(config.node.data_dir / "store", if_unknown=True):
         return True
-    return ask_seeds(other_seeds(config), config.cluster.name).is_running
+    return probe_seeds(other_seeds(config), config.cluster.name).is_running
 
 
-def _as_warning(typo: ConfigError, is_in_use: bool) -> str:
+def _format_typo_warning(typo: ConfigError, is_in_use: bool) -> str:
     """Format a suspected typo as a warning.
 
     A value that is in use gets no suggested fix, which could lock the node out of its cluster.
@@ -134,7 +137,9 @@ def _check_folder(folder: Path) -> None:
             (f"{ancestor} is not a directory; give the path of a new or existing directory"),
         )
     if os.statvfs(ancestor).f_flag & os.ST_RDONLY:
-        raise ConfigError("node.data_dir", f"{ancestor} is read-only; {remedy(errno.EROFS)}")
+        raise ConfigError(
+            "node.data_dir", f"{ancestor} is read-only; {suggest_remedy(errno.EROFS)}"
+        )
     if not os.access(ancestor, os.W_OK | os.X_OK):
         raise ConfigError(
             "node.data_dir",

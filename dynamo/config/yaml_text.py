@@ -10,15 +10,15 @@ from typing import Any, NamedTuple
 import yaml
 
 from dynamo.config.schema import ConfigError
-from dynamo.config.validation import shown
+from dynamo.config.validation import describe_value
 from dynamo.config.variables import LEVELS_MAX, VARIABLE, Template, as_template
 from dynamo.text.decoding import BadText, decode_text
 
 FILE_BYTES_MAX = 1 << 20
 LINES_BACK_MAX = 50
 
-_SIGNS = "{}[],?"
-_STAND_INS = "\uf8f0\uf8f1\uf8f2\uf8f3\uf8f4\uf8f5"
+_FLOW_INDICATORS = "{}[],?"
+_MASKS = "\uf8f0\uf8f1\uf8f2\uf8f3\uf8f4\uf8f5"
 """The private-use characters that mask YAML flow indicators within `${...}`."""
 
 _SYNTAX_ADVICE = (
@@ -45,7 +45,7 @@ _SYNTAX_ADVICE = (
 _INDENTATION = "does not line up with the lines above; indent all keys of a section equally"
 
 
-class Written(NamedTuple):
+class SettingLocation(NamedTuple):
     """The location and raw values of a key in the file."""
 
     line: int
@@ -60,14 +60,14 @@ class _Loader(yaml.SafeLoader):
     """
 
     def __init__(self, text: str) -> None:
-        self._hides = not set(text) & set(_STAND_INS)
-        mask_table = str.maketrans(_SIGNS, _STAND_INS) if self._hides else {}
+        self._is_masking = not set(text) & set(_MASKS)
+        mask_table = str.maketrans(_FLOW_INDICATORS, _MASKS) if self._is_masking else {}
         super().__init__(VARIABLE.sub(lambda match: match[0].translate(mask_table), text))
 
     def compose_scalar_node(self, anchor: Any) -> yaml.ScalarNode:
         node = super().compose_scalar_node(anchor)
-        if self._hides:
-            node.value = node.value.translate(str.maketrans(_STAND_INS, _SIGNS))
+        if self._is_masking:
+            node.value = node.value.translate(str.maketrans(_MASKS, _FLOW_INDICATORS))
         return node
 
 
@@ -110,16 +110,16 @@ def read_text(path: str) -> str:
         raise ConfigError("", "is not UTF-8; save the file as UTF-8", line=error.line) from None
 
 
-def parse(text: str) -> tuple[Mapping[Any, Any], dict[str, Written]]:
+def parse_yaml(text: str) -> tuple[Mapping[Any, Any], dict[str, SettingLocation]]:
     """Parse YAML into a mapping, and the source location of each dotted key.
 
     Raise `ConfigError` for invalid YAML, and for duplicate keys, which PyYAML silently accepts.
     """
-    keys: dict[str, Written] = {}
+    keys: dict[str, SettingLocation] = {}
     try:
         root = _Loader(text).get_single_node()
         if root is not None:
-            _collect(root, "", keys, LEVELS_MAX)
+            _collect_locations(root, "", keys, LEVELS_MAX)
         values = None if root is None else _Loader("").construct_document(root)
     except yaml.MarkedYAMLError as error:
         raise _explain_syntax(text, error) from None
@@ -137,7 +137,7 @@ def parse(text: str) -> tuple[Mapping[Any, Any], dict[str, Written]]:
     return values, keys
 
 
-def find_key(keys: Mapping[str, Written], key: str) -> Written | None:
+def find_key(keys: Mapping[str, SettingLocation], key: str) -> SettingLocation | None:
     """Return the location of a possibly mistyped key, or of its section if it is missing."""
     near_matches = (
         location
@@ -146,11 +146,13 @@ def find_key(keys: Mapping[str, Written], key: str) -> Written | None:
         or name.encode("unicode_escape") == key.encode()
     )
     section = keys.get(key.rpartition(".")[0])
-    return keys.get(key) or next(near_matches, None) or (section and Written(section.line, ()))
+    return (
+        keys.get(key) or next(near_matches, None) or (section and SettingLocation(section.line, ()))
+    )
 
 
-def write_text(values: Mapping[Any, Any]) -> str:
-    """Serialize configuration values as YAML; the inverse of `parse`."""
+def dump_yaml(values: Mapping[Any, Any]) -> str:
+    """Serialize configuration values as YAML; the inverse of `parse_yaml`."""
     return yaml.dump(dict(values), Dumper=_Dumper, sort_keys=False)
 
 
@@ -174,7 +176,9 @@ def read_value(text: str) -> object:
         return text
 
 
-def _collect(section: yaml.Node, prefix: str, keys: dict[str, Written], levels: int) -> None:
+def _collect_locations(
+    section: yaml.Node, prefix: str, keys: dict[str, SettingLocation], levels: int
+) -> None:
     for key, value in section.value if isinstance(section, yaml.MappingNode) else ():
         if not isinstance(key, yaml.ScalarNode):
             problem = "has a placeholder or brackets in place of a key; write key: value"
@@ -187,11 +191,11 @@ def _collect(section: yaml.Node, prefix: str, keys: dict[str, Written], levels: 
             problem = f"is given twice, also in line {keys[name].line}; {advice}"
             raise ConfigError(name, problem, line=line)
         entries = value.value if isinstance(value, yaml.SequenceNode) else [value]
-        keys[name] = Written(
+        keys[name] = SettingLocation(
             line, tuple(entry for entry in entries if isinstance(entry, yaml.ScalarNode))
         )
         if levels > 1:
-            _collect(value, f"{name}.", keys, levels - 1)
+            _collect_locations(value, f"{name}.", keys, levels - 1)
 
 
 def _explain_syntax(text: str, error: yaml.MarkedYAMLError) -> ConfigError:
@@ -210,12 +214,12 @@ def _explain_syntax(text: str, error: yaml.MarkedYAMLError) -> ConfigError:
         line = lines[min(line_index, len(lines) - 1)]
         for pattern, advice in _SYNTAX_ADVICE:
             if re.search(pattern, line[:1000]):
-                return _refuse_line(line, line_index, advice)
-    return _refuse_line(lines[error_line], error_line, _INDENTATION)
+                return _syntax_error(line, line_index, advice)
+    return _syntax_error(lines[error_line], error_line, _INDENTATION)
 
 
-def _refuse_line(line: str, line_index: int, advice: str) -> ConfigError:
+def _syntax_error(line: str, line_index: int, advice: str) -> ConfigError:
     # Do not echo a line without a key: it may be an entry in a list of secrets.
     is_harmless = re.match(r"\s*\w{1,25}\s*([:= ]|$)", line) and not re.search("secret|token", line)
-    label = shown(line.strip(" ")) if is_harmless else "this line"
+    label = describe_value(line.strip(" ")) if is_harmless else "this line"
     return ConfigError("", f"{label} {advice}", line=line_index + 1)

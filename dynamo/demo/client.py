@@ -52,19 +52,19 @@ class DemoClient:
         pool = HTTPConnectionPool(reactor, persistent=False)
         self._http = HTTPClient(Agent(reactor, connectTimeout=CONNECT_SECONDS, pool=pool))
 
-    async def ask(
+    async def request(
         self,
         method: str,
         url: str,
         body: bytes | None = None,
-        seconds: float = REQUEST_SECONDS,
+        timeout_s: float = REQUEST_SECONDS,
     ) -> DemoResponse:
         """Send a request and return the result. A timeout or a network error is a result too."""
         exchange = Deferred.fromCoroutine(self._exchange(method, url, body))
         try:
-            return await exchange.addTimeout(seconds, self._reactor)
+            return await exchange.addTimeout(timeout_s, self._reactor)
         except DeferredTimeout:
-            return DemoResponse(0, b"it took longer than %d s" % seconds)
+            return DemoResponse(0, b"it took longer than %d s" % timeout_s)
         except (ConnectError, ConnectionClosed, ResponseFailed, RequestTransmissionFailed) as error:
             return DemoResponse(0, str(error).encode())
 

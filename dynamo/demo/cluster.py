@@ -14,10 +14,10 @@ from twisted.internet.task import deferLater
 from dynamo.demo import node_files
 from dynamo.demo.client import DemoClient
 from dynamo.demo.processes import Launcher, NodeProcess
-from dynamo.demo.samples import GALAXY, galaxy, path_of
-from dynamo.errors import NoSuchMember, Refused
+from dynamo.demo.samples import GALAXY, draw_galaxy, object_path
+from dynamo.errors import NoSuchMember, OperationRefused
 
-ANSWER_SECONDS = 2.0
+QUERY_TIMEOUT_S = 2.0
 """The timeout of a membership query."""
 
 POLL_SECONDS = 0.05
@@ -33,7 +33,7 @@ class DemoCluster:
         self.nodes = list(nodes)
         self.launcher = Launcher(self._process_changed)
         self.stopping = False
-        self._chosen: NodeProcess | None = None
+        self._sticky_node: NodeProcess | None = None
         self._watchers: list[Callable[[NodeProcess, str], None]] = []
 
     def watch(self, watcher: Callable[[NodeProcess, str], None]) -> None:
@@ -55,7 +55,7 @@ class DemoCluster:
         """Return the nodes that serve clients."""
         return [node for node in self.nodes if node.state == "running"]
 
-    def choose(self, tried: Collection[NodeProcess]) -> NodeProcess | None:
+    def choose_node(self, tried: Collection[NodeProcess]) -> NodeProcess | None:
         """Return a node for a request, excluding those in `tried`, or None.
 
         The choice is sticky, so that the console keeps showing the same node's background tasks.
@@ -65,17 +65,17 @@ class DemoCluster:
         candidates = candidates or [
             node for node in self.nodes if node.state == "starting" and node not in tried
         ]
-        if self._chosen not in candidates:
-            self._chosen = candidates[0] if candidates else None
-        return self._chosen
+        if self._sticky_node not in candidates:
+            self._sticky_node = candidates[0] if candidates else None
+        return self._sticky_node
 
-    # User actions. Each raises `Refused` if the node is in the wrong state.
+    # User actions. Each raises `OperationRefused` if the node is in the wrong state.
 
     async def start(self, node: NodeProcess) -> None:
         if node.is_alive:
-            raise Refused("running", f"{node.name} is running already.")
-        if node in await self._departed():
-            node_files.forget_data(node.config)
+            raise OperationRefused("running", f"{node.name} is running already.")
+        if node in await self._find_departed_nodes():
+            node_files.delete_data(node.config)
         self.launcher.start(node)
         await node.next_change()
 
@@ -83,20 +83,20 @@ class DemoCluster:
         """Kill a node with SIGKILL."""
         self._require_process(node)
         self.launcher.send_signal(node, "SIGKILL")
-        await node.wait_for_end()
+        await node.wait_for_exit()
 
     async def freeze(self, node: NodeProcess) -> None:
         """Pause a node with SIGSTOP. Its connections stay open."""
         self._require_process(node)
         if node.frozen:
-            raise Refused("frozen", f"{node.name} is frozen already.")
+            raise OperationRefused("frozen", f"{node.name} is frozen already.")
         self.launcher.send_signal(node, "SIGSTOP")
         await node.next_change()
 
     async def thaw(self, node: NodeProcess) -> None:
         """Resume a paused node."""
         if not node.frozen:
-            raise Refused("not_frozen", f"{node.name} is not frozen.")
+            raise OperationRefused("not_frozen", f"{node.name} is not frozen.")
         self.launcher.send_signal(node, "SIGCONT")
         await node.next_change()
 
@@ -105,20 +105,22 @@ class DemoCluster:
         self._require_process(node)
         path = self.find_picture(node)
         if path is None:
-            raise Refused(
+            raise OperationRefused(
                 "no_picture", f"{node.name} has no replica of {GALAXY}. Try another node."
             )
         if node.frozen:
-            raise Refused("frozen", f"{node.name} is frozen, so it would not notice.")
+            raise OperationRefused("frozen", f"{node.name} is frozen, so it would not notice.")
         node_files.flip_byte(path)
-        self._tell(node, "damaged")
-        response = await self._client.ask("GET", node.url + path_of(GALAXY))
-        if response.body != galaxy():
-            raise Refused("not_repaired", f"{node.name} did not return the picture: {response}")
+        self._notify(node, "damaged")
+        response = await self._client.request("GET", node.url + object_path(GALAXY))
+        if response.body != draw_galaxy():
+            raise OperationRefused(
+                "not_repaired", f"{node.name} did not return the picture: {response}"
+            )
 
     def find_picture(self, node: NodeProcess) -> Path | None:
         """Return the file on a node's disk that `flip` damages, or None if there is none."""
-        return node_files.find_chunk(node.config, blake3(galaxy()).digest())
+        return node_files.find_chunk(node.config, blake3(draw_galaxy()).digest())
 
     async def add(self) -> NodeProcess:
         """Start one more node, which joins the others. Return it."""
@@ -140,14 +142,14 @@ class DemoCluster:
 
     def _require_process(self, node: NodeProcess) -> None:
         if not node.is_alive:
-            raise Refused("not_running", f"{node.name} is not running.")
+            raise OperationRefused("not_running", f"{node.name} is not running.")
 
     async def stop(self) -> None:
         """Stop all nodes at the same time, and wait until they have ended."""
         self.stopping = True
-        for node in await self._departed():
-            node_files.forget_data(node.config)
-            node_files.forget_node(node.conf)
+        for node in await self._find_departed_nodes():
+            node_files.delete_data(node.config)
+            node_files.delete_generated_config(node.conf)
         live_nodes = [node for node in self.nodes if node.is_alive]
         stops = [
             Deferred.fromCoroutine(self.launcher.stop(self._reactor, node)) for node in live_nodes
@@ -158,17 +160,17 @@ class DemoCluster:
         for node in self.nodes:
             self.launcher.send_signal(node, "SIGKILL")
 
-    async def _departed(self) -> list[NodeProcess]:
+    async def _find_departed_nodes(self) -> list[NodeProcess]:
         """Return the nodes that have left the ring, or were removed from it.
 
         The cluster does not accept their old data any more.
         """
         running_nodes = self.running()
-        exited_nodes = [node for node in self.nodes if node.ended is not None]
+        exited_nodes = [node for node in self.nodes if node.exit_status is not None]
         if not running_nodes or not exited_nodes:
             return []
         url = f"{running_nodes[0].url}/v1/cluster"
-        response = await self._client.ask("GET", url, seconds=ANSWER_SECONDS)
+        response = await self._client.request("GET", url, timeout_s=QUERY_TIMEOUT_S)
         if not response.ok:
             return []
         members = json.loads(response.body)["members"]
@@ -185,9 +187,9 @@ class DemoCluster:
         node.since = self._reactor.seconds()
         if event == "started":
             Deferred.fromCoroutine(self._await_ready(node, node.pid))
-        self._tell(node, event)
+        self._notify(node, event)
 
-    def _tell(self, node: NodeProcess, event: str) -> None:
+    def _notify(self, node: NodeProcess, event: str) -> None:
         for watcher in self._watchers:
             watcher(node, event)
 
@@ -195,7 +197,7 @@ class DemoCluster:
         """Poll `/readyz` until the node is ready or has exited."""
         while node.is_alive and node.pid == pid:
             if not node.frozen:
-                response = await self._client.ask("GET", f"{node.url}/readyz")
+                response = await self._client.request("GET", f"{node.url}/readyz")
                 code = response.field("problem")
                 node.waits_for = ""
                 if response.status not in (0, 200):
@@ -205,6 +207,6 @@ class DemoCluster:
                     node.serves = True
                     node.since = self._reactor.seconds()
                 if response.ok:
-                    self._tell(node, "ready")
+                    self._notify(node, "ready")
                     return
             await deferLater(self._reactor, POLL_SECONDS)

@@ -19,9 +19,9 @@ import attrs
 import msgspec
 
 from dynamo.demo.cluster import DemoCluster
-from dynamo.demo.traffic import Traffic
+from dynamo.demo.traffic import TrafficGenerator
 from dynamo.http.browser_guard import require_json
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.request_body import read_all
 from dynamo.http.site import ApiRoutes
@@ -30,7 +30,7 @@ from dynamo.rest.json_body import decode_body
 BODY_MAX = 1024
 
 
-class _Named(msgspec.Struct, forbid_unknown_fields=True):
+class _NodeRequest(msgspec.Struct, forbid_unknown_fields=True):
     """The body of a request that is about one node."""
 
     name: str
@@ -42,12 +42,12 @@ class DemoApi:
 
     cluster: DemoCluster
 
-    traffic: Traffic
+    traffic: TrafficGenerator
 
     app = ApiRoutes()
 
     @app.route("/demo/state", methods=["GET"])
-    def state(self, request: Request) -> Answer:
+    def state(self, request: Request) -> HttpResponse:
         nodes = [
             {"name": node.name, "url": node.url, "state": node.state} for node in self.cluster.nodes
         ]
@@ -57,22 +57,22 @@ class DemoApi:
             "failed": self.traffic.failed,
         }
         state = {"nodes": nodes, "load": load, "can_add": self.cluster.can_add}
-        return json_answer(state, headers=[(b"Cache-Control", b"no-store")])
+        return json_response(state, headers=[(b"Cache-Control", b"no-store")])
 
     @app.route("/demo/<any(kill, start, freeze, thaw, flip):fault>", methods=["POST"])
-    async def act(self, request: Request, fault: str) -> Answer:
-        node = self.cluster.find((await _read(request, _Named)).name)
+    async def act(self, request: Request, fault: str) -> HttpResponse:
+        node = self.cluster.find((await _read_json(request, _NodeRequest)).name)
         await getattr(self.cluster, fault)(node)
         return self.state(request)
 
     @app.route("/demo/add", methods=["POST"])
-    async def add(self, request: Request) -> Answer:
-        await _read(request, dict)
+    async def add(self, request: Request) -> HttpResponse:
+        await _read_json(request, dict)
         await self.cluster.add()
         return self.state(request)
 
 
-async def _read(request: Request, body_type: type[Any]) -> Any:
+async def _read_json(request: Request, body_type: type[Any]) -> Any:
     data = await read_all(request.body, BODY_MAX)
     require_json(request.head.fields)
     return decode_body(data, body_type)

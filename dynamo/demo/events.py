@@ -11,15 +11,15 @@ from twisted.internet.task import LoopingCall
 from dynamo.demo.client import DemoClient
 from dynamo.demo.cluster import DemoCluster
 
-ASK_SECONDS = 1.0
-PAST = 20
+POLL_SECONDS = 1.0
+EVENTS_PER_POLL = 20
 """The number of events fetched per poll."""
 
 RING_CHANGES = frozenset(("joined", "left", "removed"))
 REPAIRS = frozenset(("hints_delivered", "copies_repaired", "replaced"))
 
 
-class News:
+class EventPoller:
     """Polls a node every second, and calls `report(message)` once per event.
 
     `recovered_nodes` lists the nodes that have been down during this run.
@@ -35,41 +35,41 @@ class News:
     ) -> None:
         self._client = client
         self._cluster = cluster
-        self._returned = recovered_nodes
-        self._tell = report
-        self._told: set[tuple[str, ...]] = set()
-        self._loop = LoopingCall(lambda: Deferred.fromCoroutine(self.ask()))
+        self._recovered_nodes = recovered_nodes
+        self._report = report
+        self._reported: set[tuple[str, ...]] = set()
+        self._loop = LoopingCall(lambda: Deferred.fromCoroutine(self.poll()))
         self._loop.clock = reactor
 
     def start(self) -> None:
-        self._loop.start(ASK_SECONDS)
+        self._loop.start(POLL_SECONDS)
 
     def stop(self) -> None:
         if self._loop.running:
             self._loop.stop()
 
-    async def ask(self) -> None:
+    async def poll(self) -> None:
         """Fetch the events and report the new ones."""
         nodes = self._cluster.running()
         if not nodes:
             return
-        url = f"{nodes[0].url}/v1/events?past={PAST}"
-        response = await self._client.ask("GET", url, seconds=ASK_SECONDS)
+        url = f"{nodes[0].url}/v1/events?past={EVENTS_PER_POLL}"
+        response = await self._client.request("GET", url, timeout_s=POLL_SECONDS)
         if not response.ok or not self._loop.running:
             return
         for event in reversed(response.field("events")):
-            if self._is_new(event["kind"], event["node"], event["text"]):
-                self._tell(event["text"])
+            if self._claim_event(event["kind"], event["node"], event["text"]):
+                self._report(event["text"])
 
-    def _is_new(self, kind: str, node: str, message: str) -> bool:
+    def _claim_event(self, kind: str, node: str, message: str) -> bool:
         """Return True for a relevant event that has not been reported yet.
 
         Ring changes are compared without their text, which differs between nodes.
         """
-        if kind == "hints_delivered" and node not in self._returned:
+        if kind == "hints_delivered" and node not in self._recovered_nodes:
             return False  # Even a slow response creates a hint.
         event = (kind, node) if kind in RING_CHANGES else (kind, node, message)
-        if kind not in RING_CHANGES | REPAIRS or event in self._told:
+        if kind not in RING_CHANGES | REPAIRS or event in self._reported:
             return False
-        self._told.add(event)
+        self._reported.add(event)
         return True

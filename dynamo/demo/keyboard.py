@@ -34,20 +34,20 @@ class Keyboard:
     def __init__(self, reactor: Any, fd: int, on_key: Callable[[str], object]) -> None:
         self._reactor = reactor
         self._fd = fd
-        self._pressed = on_key
-        self._saved: list[Any] | None = None
+        self._on_key = on_key
+        self._saved_settings: list[Any] | None = None
         """The terminal settings to restore, or None if they are unchanged."""
 
     def open(self) -> None:
         """Begin to listen for keys. Call this only while the demo is in the foreground."""
-        if self._saved is None:
-            self._saved = termios.tcgetattr(self._fd)
-            termios.tcsetattr(self._fd, termios.TCSANOW, cbreak_settings(self._saved))
+        if self._saved_settings is None:
+            self._saved_settings = termios.tcgetattr(self._fd)
+            termios.tcsetattr(self._fd, termios.TCSANOW, cbreak_settings(self._saved_settings))
             self._reactor.addReader(self)
 
     def close(self) -> None:
         """Stop reading keys and restore the terminal. Safe to call at any time."""
-        saved_settings, self._saved = self._saved, None
+        saved_settings, self._saved_settings = self._saved_settings, None
         if saved_settings is None:
             return
         self._reactor.removeReader(self)
@@ -60,7 +60,7 @@ class Keyboard:
         finally:
             signal.signal(signal.SIGTTOU, previous_handler)
 
-    def is_ours(self) -> bool:
+    def is_foreground(self) -> bool:
         """Return True if this process is in the foreground of the terminal."""
         try:
             return os.tcgetpgrp(self._fd) == os.getpgrp()
@@ -76,7 +76,7 @@ class Keyboard:
         return "keyboard"
 
     def doRead(self) -> Failure | None:
-        if not self.is_ours():
+        if not self.is_foreground():
             self.close()
             return None
         try:
@@ -84,7 +84,7 @@ class Keyboard:
         except OSError:
             keys = b""
         for key in keys.decode("ascii", "ignore"):
-            self._pressed(key)
+            self._on_key(key)
         return None if keys else Failure(ConnectionDone())
 
     def connectionLost(self, reason: Failure) -> None:

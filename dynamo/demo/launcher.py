@@ -30,7 +30,7 @@ from dynamo.demo.keyboard import cbreak_settings
 STOP_SECONDS = 15.0
 """The grace period before the nodes are killed after the demo has exited."""
 
-HELD_BACK = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGTSTP)
+BLOCKED_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGTSTP)
 """Signals blocked in the launcher, which must outlive the demo. A new node unblocks them after
 installing its handlers, so none is lost."""
 
@@ -43,9 +43,9 @@ def fork_launcher(command: Sequence[str] | None) -> socket.socket:
     """
     demo_socket, launcher_socket = socket.socketpair()
     sys.stdout.flush()
-    signal.pthread_sigmask(signal.SIG_BLOCK, HELD_BACK)
+    signal.pthread_sigmask(signal.SIG_BLOCK, BLOCKED_SIGNALS)
     if os.fork():
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, HELD_BACK)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, BLOCKED_SIGNALS)
         launcher_socket.close()
         return demo_socket
     status = 1
@@ -69,21 +69,21 @@ class _Launcher:
         """The names of the running nodes by process id."""
         self._terminal = termios.tcgetattr(0) if os.isatty(0) else None
         """The settings of the demo's terminal before the demo changes them."""
-        self._woken, self._wakes = socket.socketpair()
+        self._wakeup_reader, self._wakeup_writer = socket.socketpair()
         """The socket pair for `signal.set_wakeup_fd`."""
 
     def run(self) -> None:
         """Carry out the demo's requests until it ends. Then stop all nodes."""
         os.setsid()  # Ctrl-C and a closed terminal must reach only the demo.
         _name_process("dynamo demo")
-        self._woken.setblocking(False)
-        self._wakes.setblocking(False)
+        self._wakeup_reader.setblocking(False)
+        self._wakeup_writer.setblocking(False)
         signal.signal(signal.SIGCHLD, lambda *_: None)
-        signal.set_wakeup_fd(self._wakes.fileno(), warn_on_full_buffer=False)
+        signal.set_wakeup_fd(self._wakeup_writer.fileno(), warn_on_full_buffer=False)
         buffer = b""
         while True:
-            readable, _, _ = select.select([self._demo, self._woken], [], [])
-            if self._woken in readable:
+            readable, _, _ = select.select([self._demo, self._wakeup_reader], [], [])
+            if self._wakeup_reader in readable:
                 self._reap()
             if self._demo in readable:
                 data = self._receive()
@@ -91,7 +91,7 @@ class _Launcher:
                     break
                 *lines, buffer = (buffer + data).split(b"\n")
                 for line in lines:
-                    self._carry_out(*json.loads(line))
+                    self._run_command(*json.loads(line))
         self._restore_terminal()
         self._stop_all()
 
@@ -101,7 +101,7 @@ class _Launcher:
         except OSError:
             return b""
 
-    def _carry_out(self, action: str, name: str, *details: str) -> None:
+    def _run_command(self, action: str, name: str, *details: str) -> None:
         """Start a node, or send it the signal `action`."""
         if action == "start":
             self._start(name, *details)
@@ -115,25 +115,25 @@ class _Launcher:
         if not pid:
             self._become_node(name, conf_path, log_path)
         self._names[pid] = name
-        self._tell(name, pid, "started")
+        self._report_event(name, pid, "started")
 
     def _reap(self) -> None:
         """Report nodes that exited, were paused or were resumed."""
-        self._woken.recv(4096)
+        self._wakeup_reader.recv(4096)
         while self._names:
             pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED | os.WCONTINUED)
             if not pid:
                 return
             if os.WIFSTOPPED(status):
-                self._tell(self._names[pid], pid, "frozen")
+                self._report_event(self._names[pid], pid, "frozen")
             elif os.WIFCONTINUED(status):
-                self._tell(self._names[pid], pid, "thawed")
+                self._report_event(self._names[pid], pid, "thawed")
             else:
                 code = os.waitstatus_to_exitcode(status)
                 exit_status = f"signal {-code}" if code < 0 else f"exit status {code}"
-                self._tell(self._names.pop(pid), pid, exit_status)
+                self._report_event(self._names.pop(pid), pid, exit_status)
 
-    def _tell(self, name: str, pid: int, event: str) -> None:
+    def _report_event(self, name: str, pid: int, event: str) -> None:
         with suppress(OSError):  # If the demo is gone, the next `_receive` notices it.
             self._demo.sendall(json.dumps([name, pid, event]).encode() + b"\n")
 
@@ -148,7 +148,7 @@ class _Launcher:
             os.kill(pid, signal.SIGTERM)
             os.kill(pid, signal.SIGCONT)
         while self._names:
-            readable, _, _ = select.select([self._woken], [], [], STOP_SECONDS)
+            readable, _, _ = select.select([self._wakeup_reader], [], [], STOP_SECONDS)
             if readable:
                 self._reap()
                 continue
@@ -162,11 +162,11 @@ class _Launcher:
         try:
             os.setsid()
             signal.set_wakeup_fd(-1)
-            for signal_number in (*HELD_BACK, signal.SIGCHLD):
+            for signal_number in (*BLOCKED_SIGNALS, signal.SIGCHLD):
                 signal.signal(signal_number, signal.SIG_DFL)
             signal.signal(signal.SIGINT, signal.default_int_handler)
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, HELD_BACK)
-            for sock in (self._demo, self._woken, self._wakes):
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, BLOCKED_SIGNALS)
+            for sock in (self._demo, self._wakeup_reader, self._wakeup_writer):
                 sock.close()
             redirect_output(log_path)
             arguments = ["-n", "--pidfile=", "dynamo", "--conf", conf_path]

@@ -15,13 +15,13 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from dynamo.config import Address, Config, load
-from dynamo.errors import Refused
+from dynamo.errors import OperationRefused
 from dynamo.runtime.paths import exists
 
 NODES_MAX = 9
 """The maximum number of demo nodes. More would need ports that other programs may use."""
 
-FIRST = 3
+INITIAL_NODES = 3
 """The initial number of nodes."""
 
 WRITTEN_BY_DEMO = "# The demo has written this file."
@@ -31,30 +31,30 @@ FOLDER = "dynamo-demo"
 """The demo's directory outside a repository checkout."""
 
 
-def configurations(conf_paths: Sequence[str] = ()) -> list[str]:
+def find_configurations(conf_paths: Sequence[str] = ()) -> list[str]:
     """Return the configuration files to start: `conf_paths` or the default three, plus added nodes.
 
     Nodes added in an earlier run are ring members, so they must be started too.
     """
-    paths = [Path(path) for path in conf_paths] or _first_three()
+    paths = [Path(path) for path in conf_paths] or _initial_configurations()
     folder = load_node(str(paths[0])).node.data_dir.parent
     resolved_paths = {path.resolve() for path in paths}
-    candidates = [folder / f"n{number}.yaml" for number in range(FIRST + 1, NODES_MAX + 1)]
+    candidates = [folder / f"n{number}.yaml" for number in range(INITIAL_NODES + 1, NODES_MAX + 1)]
     added_paths = [
         path for path in candidates if exists(path) and path.resolve() not in resolved_paths
     ]
     return [str(path) for path in (*paths, *added_paths)]
 
 
-def _first_three() -> list[Path]:
+def _initial_configurations() -> list[Path]:
     """Return the files in `conf`, or generate them outside a repository checkout."""
-    paths = [Path(f"conf/n{number}.yaml") for number in range(1, FIRST + 1)]
+    paths = [Path(f"conf/n{number}.yaml") for number in range(1, INITIAL_NODES + 1)]
     if all(exists(path) for path in paths):
         return paths
-    seeds = [Address("127.0.0.1", 7000 + number) for number in range(1, FIRST + 1)]
+    seeds = [Address("127.0.0.1", 7000 + number) for number in range(1, INITIAL_NODES + 1)]
     cluster = {"name": "demo", "seeds": [str(seed) for seed in seeds]}
     return [
-        _write(
+        _write_config(
             Path(FOLDER),
             f"n{number}",
             {
@@ -75,20 +75,20 @@ def load_node(path: str) -> Config:
 def add_node(configs: Sequence[Config]) -> str:
     """Write the configuration of one more node beside `configs`. Return the file's path.
 
-    Raise `Refused` if there are too many nodes already.
+    Raise `OperationRefused` if there are too many nodes already.
     """
     first_config = configs[0]
     used_names = {config.node.name for config in configs}
     free_numbers = [number for number in range(1, NODES_MAX + 1) if f"n{number}" not in used_names]
     if not free_numbers:
-        raise Refused("too_many_nodes", f"The demo has at most {NODES_MAX} nodes.")
+        raise OperationRefused("too_many_nodes", f"The demo has at most {NODES_MAX} nodes.")
     listen = {
-        "api": _near(first_config.listen.api, free_numbers[0], udp=False),
-        "cluster": _near(first_config.listen.cluster, free_numbers[0], udp=True),
+        "api": _find_free_address(first_config.listen.api, free_numbers[0], udp=False),
+        "cluster": _find_free_address(first_config.listen.cluster, free_numbers[0], udp=True),
     }
     if first_config.listen.s3 is not None:
-        listen["s3"] = _near(first_config.listen.s3, free_numbers[0], udp=False)
-    path = _write(
+        listen["s3"] = _find_free_address(first_config.listen.s3, free_numbers[0], udp=False)
+    path = _write_config(
         first_config.node.data_dir.parent,
         f"n{free_numbers[0]}",
         listen,
@@ -103,7 +103,9 @@ def add_node(configs: Sequence[Config]) -> str:
     return str(path)
 
 
-def _write(folder: Path, name: str, listen: Mapping[str, Address], **sections: object) -> Path:
+def _write_config(
+    folder: Path, name: str, listen: Mapping[str, Address], **sections: object
+) -> Path:
     """Write a node's configuration into `folder`, and return its path."""
     sections = {
         "node": {"name": name, "data_dir": name, "zone": name.replace("n", "z")},
@@ -121,12 +123,12 @@ def _write(folder: Path, name: str, listen: Mapping[str, Address], **sections: o
     return path
 
 
-def forget_data(config: Config) -> None:
+def delete_data(config: Config) -> None:
     """Delete the data of a node that has left the ring, so that it can join again as a new one."""
     shutil.rmtree(config.node.data_dir, ignore_errors=True)
 
 
-def forget_node(path: str) -> None:
+def delete_generated_config(path: str) -> None:
     """Delete a configuration file if the demo generated it, so the next run omits the node."""
     file = Path(path)
     if file.read_text().startswith(WRITTEN_BY_DEMO):
@@ -149,7 +151,7 @@ def flip_byte(path: Path) -> None:
         file.write(bytes([byte ^ 0xFF]))
 
 
-def _near(base_address: Address, number: int, udp: bool) -> Address:
+def _find_free_address(base_address: Address, number: int, udp: bool) -> Address:
     """Return the address of node `number`: offset from the first node's port, or any free port."""
     for port in (base_address.port + number - 1, 0):
         with ExitStack() as stack:

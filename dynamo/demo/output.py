@@ -19,10 +19,10 @@ DIM = "dim"
 class Screen:
     """Prints to `out`. `started_at` is the demo's start time on the given monotonic clock."""
 
-    def __init__(self, out: TextIO, seconds: Callable[[], float], started_at: float) -> None:
+    def __init__(self, out: TextIO, clock: Callable[[], float], started_at: float) -> None:
         self._out = out
-        self._seconds = seconds
-        self._start = started_at
+        self._clock = clock
+        self._started_at = started_at
         self._console = Console(file=out, highlight=False, markup=False, emoji=False)
         self._live: Live | None = None
         self.is_live = (
@@ -39,15 +39,15 @@ class Screen:
 
     def step(self, text: str) -> None:
         """Print that a step has succeeded."""
-        self._timed(text, GOOD)
+        self._print_timestamped(text, GOOD)
 
     def note(self, text: str) -> None:
         """Print a neutral message."""
-        self._timed(text, "")
+        self._print_timestamped(text, "")
 
     def fault(self, text: str) -> None:
         """Print an error message."""
-        self._timed(text, BAD)
+        self._print_timestamped(text, BAD)
 
     def plain(self, text: str = "") -> None:
         """Print a line without a time."""
@@ -79,8 +79,8 @@ class Screen:
             with suppress(OSError):
                 live.stop()
 
-    def _timed(self, text: str, style: str) -> None:
-        elapsed = f"[{self._seconds() - self._start:5.1f} s]"
+    def _print_timestamped(self, text: str, style: str) -> None:
+        elapsed = f"[{self._clock() - self._started_at:5.1f} s]"
         # A terminal would break a long line within a word.
         self._write(Text.assemble((elapsed, DIM), " ", (text, style)), soft_wrap=not self.is_live)
 

@@ -14,7 +14,7 @@ from dynamo.config import Address
 from dynamo.demo.processes import NodeProcess
 
 
-async def first_obstacle(reactor: Any, nodes: Iterable[NodeProcess]) -> str | None:
+async def find_port_problem(reactor: Any, nodes: Iterable[NodeProcess]) -> str | None:
     """Return a sentence that says which port cannot be opened and why, or None if all can."""
     for node in nodes:
         listen = node.config.listen
@@ -31,11 +31,13 @@ async def first_obstacle(reactor: Any, nodes: Iterable[NodeProcess]) -> str | No
             try:
                 await open_port(address.port, listener, interface=address.host).stopListening()
             except CannotListenError as error:
-                return _sentence(node, key, address, udp, error)
+                return _describe_listen_error(node, key, address, udp, error)
     return None
 
 
-def _sentence(node: NodeProcess, key: str, address: Address, udp: bool, error: Any) -> str:
+def _describe_listen_error(
+    node: NodeProcess, key: str, address: Address, udp: bool, error: Any
+) -> str:
     error_number = getattr(error.socketError, "errno", None)
     port = f"{'UDP' if udp else 'TCP'} port {address}"
     if error_number == errno.EADDRINUSE:

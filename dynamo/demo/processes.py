@@ -50,7 +50,7 @@ class NodeProcess:
         self.address = config.advertise.api
         self.url = f"http://{self.address}"
         self.pid: int | None = None
-        self.ended: str | None = None
+        self.exit_status: str | None = None
         """How the process exited, such as "exit status 1", or None while it runs."""
         self.frozen = False
         self.serves = False
@@ -59,12 +59,12 @@ class NodeProcess:
         """A sentence that says why the node is not ready, or "" if nothing is known."""
         self.since = 0.0
         """Time of the last change of `state`, in the reactor's seconds."""
-        self._waiting: list[Deferred[None]] = []
+        self._waiters: list[Deferred[None]] = []
 
     @property
     def is_alive(self) -> bool:
         """Return True if the process exists, even if it is frozen."""
-        return self.pid is not None and self.ended is None
+        return self.pid is not None and self.exit_status is None
 
     @property
     def state(self) -> State:
@@ -77,10 +77,10 @@ class NodeProcess:
     def next_change(self) -> Deferred[None]:
         """Return a Deferred that fires at the process's next state change."""
         waiter: Deferred[None] = Deferred()
-        self._waiting.append(waiter)
+        self._waiters.append(waiter)
         return waiter
 
-    async def wait_for_end(self) -> None:
+    async def wait_for_exit(self) -> None:
         while self.is_alive:
             await self.next_change()
 
@@ -88,15 +88,15 @@ class NodeProcess:
         """Apply a launcher event: "started", "frozen", "thawed" or an exit status."""
         if event == "started":
             self.pid = pid
-            self.ended = None
+            self.exit_status = None
             self.frozen = False
             self.serves = False
         elif event in ("frozen", "thawed"):
             self.frozen = event == "frozen"
         else:
-            self.ended = event
+            self.exit_status = event
             self.frozen = False
-        waiters, self._waiting = self._waiting, []
+        waiters, self._waiters = self._waiters, []
         for waiter in waiters:
             if not waiter.called:  # It may have been cancelled by a time-out.
                 waiter.callback(None)
@@ -122,7 +122,7 @@ class Launcher(LineOnlyReceiver):
 
     def __init__(self, on_change: Callable[[NodeProcess, str], None]) -> None:
         self._nodes: dict[str, NodeProcess] = {}
-        self._changed = on_change
+        self._on_change = on_change
 
     def start(self, node: NodeProcess) -> None:
         self._nodes[node.name] = node
@@ -139,12 +139,12 @@ class Launcher(LineOnlyReceiver):
         self.send_signal(node, "SIGCONT")
         limits = node.config.limits
         timeout_s = limits.shutdown_delay + limits.shutdown_grace + KILL_AFTER_GRACE
-        exit_waiter = Deferred.fromCoroutine(node.wait_for_end())
+        exit_waiter = Deferred.fromCoroutine(node.wait_for_exit())
         try:
             await exit_waiter.addTimeout(timeout_s, reactor)
         except DeferredTimeout:
             self.send_signal(node, "SIGKILL")
-            await node.wait_for_end()
+            await node.wait_for_exit()
 
     def _send(self, *words: str) -> None:
         self.sendLine(json.dumps(words).encode())
@@ -153,16 +153,16 @@ class Launcher(LineOnlyReceiver):
         name, pid, event = json.loads(line)
         node = self._nodes[name]
         node.update(pid, event)
-        self._changed(node, event)
+        self._on_change(node, event)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Kill the nodes, which cannot be monitored without the launcher."""
         for node in self._nodes.values():
-            if node.pid is not None and node.ended is None:
+            if node.pid is not None and node.exit_status is None:
                 with suppress(ProcessLookupError):
                     os.kill(node.pid, signal.SIGKILL)
                 node.update(node.pid, "killed without the launcher")
-                self._changed(node, node.ended or "")
+                self._on_change(node, node.exit_status or "")
 
 
 def connect_launcher(reactor: Any, launcher_socket: socket.socket, launcher: Launcher) -> None:

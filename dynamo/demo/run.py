@@ -15,12 +15,12 @@ from twisted.internet.task import react
 
 from dynamo.config import ConfigError
 from dynamo.demo.launcher import fork_launcher
-from dynamo.demo.node_files import configurations, load_node
+from dynamo.demo.node_files import find_configurations, load_node
 from dynamo.demo.output import Screen
 from dynamo.demo.processes import NodeProcess, twistd_command
 from dynamo.demo.steps import Demo
 from dynamo.process.real_node import use_monotonic_time
-from dynamo.process.signals import allow_more_stops
+from dynamo.process.signals import make_stop_idempotent
 
 
 def run(
@@ -45,13 +45,13 @@ async def _main(
 ) -> None:
     """Run the demo. It ends with `SystemExit`, which carries the exit status."""
     use_monotonic_time(reactor)
-    allow_more_stops(reactor, lambda: None)
+    make_stop_idempotent(reactor, lambda: None)
     # Stop the nodes when the terminal closes, unless running under nohup.
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
         signal.signal(signal.SIGHUP, lambda *_: reactor.callFromThread(reactor.stop))
     screen = Screen(sys.stdout, reactor.seconds, started_at)
     try:
-        nodes = [NodeProcess(conf, load_node(conf)) for conf in configurations(conf_paths)]
+        nodes = [NodeProcess(conf, load_node(conf)) for conf in find_configurations(conf_paths)]
     except ConfigError as error:
         screen.fault(str(error))
         raise SystemExit(1) from None

@@ -10,7 +10,7 @@ from rich.text import Text
 from dynamo.demo.processes import KILLED, NodeProcess, State
 from dynamo.text.phrases import format_count
 
-WIDE = 72
+WIDE_COLUMNS = 72
 """The minimum terminal width for showing node addresses."""
 
 SLOW_SECONDS = 3.0
@@ -36,7 +36,7 @@ _STYLES: dict[State, str] = {
 
 
 @attrs.frozen(kw_only=True)
-class Status:
+class DemoStatus:
     """The data shown in the status block."""
 
     url: str
@@ -46,14 +46,14 @@ class Status:
     remarks: Mapping[str, str]
     """A remark for each node that has one, by name."""
 
-    trouble: str
+    outage_impact: str
     """The impact of the current outage, or ""."""
 
     per_second: float
     failed: int
 
 
-def status_lines(status: Status, now: float, width: int) -> list[Text]:
+def status_lines(status: DemoStatus, now: float, width: int) -> list[Text]:
     """Return the lines for a terminal of `width` characters. `now` is in the reactor's seconds."""
     lines = [Text()]
     if status.url:
@@ -65,8 +65,8 @@ def status_lines(status: Status, now: float, width: int) -> list[Text]:
         elif node.state == "starting" and now - node.since > SLOW_SECONDS:
             remark = node.waits_for or "It is not responding yet."
         lines += _node_lines(node, remark, now, width)
-    if status.trouble:
-        lines.append(Text(status.trouble, "red"))
+    if status.outage_impact:
+        lines.append(Text(status.outage_impact, "red"))
     if not status.url:
         return lines
     failure_label = (f"{status.failed:,} failed", "red" if status.failed else "green")
@@ -76,23 +76,23 @@ def status_lines(status: Status, now: float, width: int) -> list[Text]:
 
 
 def _node_lines(node: NodeProcess, remark: str, now: float, width: int) -> list[Text]:
-    url_label = f"{node.url}  " if width >= WIDE else ""
+    url_label = f"{node.url}  " if width >= WIDE_COLUMNS else ""
     state = str(node.state)
-    if node.state == "killed" and node.ended != KILLED:
+    if node.state == "killed" and node.exit_status != KILLED:
         state = "stopped"
     style = _STYLES[node.state]
     if node.pid is None:
         state = "is about to start"
         style = _STYLES["starting"]
     elif node.state in ("killed", "frozen"):
-        state += f" {_ago(now - node.since)}"
+        state += f" {_format_age(now - node.since)}"
     lines = [Text.assemble(f"  {node.name}  {url_label}", (state, style))]
     if remark:
         lines.append(Text(f"      {remark}", "dim"))
     return lines
 
 
-def _ago(seconds: float) -> str:
+def _format_age(seconds: float) -> str:
     if seconds < 100:
         return f"{seconds:.0f} s ago"
     return f"{seconds / 60:.0f} min ago"

@@ -22,17 +22,17 @@ from dynamo.demo.cluster import POLL_SECONDS, DemoCluster
 from dynamo.demo.demo_api import DemoApi
 from dynamo.demo.load_balancer import DemoLoadBalancer
 from dynamo.demo.output import Screen
-from dynamo.demo.port_check import first_obstacle
+from dynamo.demo.port_check import find_port_problem
 from dynamo.demo.processes import NodeProcess, connect_launcher
-from dynamo.demo.samples import BUCKET, GALAXY, galaxy, path_of
+from dynamo.demo.samples import BUCKET, GALAXY, draw_galaxy, object_path
 from dynamo.demo.session import DemoSession
-from dynamo.demo.traffic import Traffic
+from dynamo.demo.traffic import TrafficGenerator
 from dynamo.features.console.api import ConsoleApi
-from dynamo.http.browser_guard import guard_clients
+from dynamo.http.browser_guard import make_rest_guard
 from dynamo.http.site import Site, site
 
 START_SECONDS = 60.0
-NEWS_SECONDS = 5.0
+PROGRESS_SECONDS = 5.0
 """The interval between progress messages during startup."""
 
 PORTS_TRIED = 10
@@ -63,12 +63,12 @@ class Demo:
         self._client = DemoClient(reactor)
         self._cluster = DemoCluster(reactor, nodes, self._client)
         connect_launcher(reactor, launcher, self._cluster.launcher)
-        self._traffic = Traffic(reactor, self._client, Random(), self._cluster)
+        self._traffic = TrafficGenerator(reactor, self._client, Random(), self._cluster)
         self.session = DemoSession(reactor, screen, self._cluster, self._traffic, self._client)
-        self._door = DemoLoadBalancer(reactor, self._pages(), self._cluster.choose)
-        self._cluster.watch(self._changed)
+        self._balancer = DemoLoadBalancer(reactor, self._make_site(), self._cluster.choose_node)
+        self._cluster.watch(self._node_changed)
 
-    def _pages(self) -> Site:
+    def _make_site(self) -> Site:
         """Return the site with the demo's own pages."""
         return site(
             DemoApi(self._cluster, self._traffic).app,
@@ -76,26 +76,28 @@ class Demo:
             reactor=self._reactor,
             wall_clock=time.time,  # noqa: TID251 (for the Date header)
             body_limit=64 * 1024,
-            guard=guard_clients(()),
+            guard=make_rest_guard(()),
         )
 
     async def run(self) -> int:
         """Run until the user stops the demo. Return the exit status."""
-        trigger = self._reactor.addSystemEventTrigger("before", "shutdown", self._interrupted)
+        trigger = self._reactor.addSystemEventTrigger("before", "shutdown", self._handle_interrupt)
         self.session.open()
         try:
-            await self._start()
-            await self._first_file()
+            await self._start_nodes()
+            await self._verify_first_file()
             url = self._start_load_balancer()
         except DemoFailed as error:
             if self._cluster.stopping:
-                return 0  # The user stopped the demo, and `_interrupted` stops the nodes.
+                return 0  # The user stopped the demo, and `_handle_interrupt` stops the nodes.
             self._reactor.removeSystemEventTrigger(trigger)
             await self._fail(error)
             return 1
         self._announce(url)
         self._traffic.start(self.session.file_failed)
-        await self._client.ask("PUT", self._cluster.nodes[0].url + path_of(GALAXY), galaxy())
+        await self._client.request(
+            "PUT", self._cluster.nodes[0].url + object_path(GALAXY), draw_galaxy()
+        )
         await Deferred()  # Until the reactor stops.
         return 0
 
@@ -111,18 +113,20 @@ class Demo:
             for node in nodes:
                 screen.plain(f"  {node.name}  {node.url}  pid {node.pid}, log {node.log}")
         screen.plain("In another terminal, store a file in one node and read it from another:")
-        screen.plain(f"  echo hello | curl -T - {nodes[0].url}{path_of('readme')}")
-        screen.plain(f"  curl {nodes[-1].url}{path_of('readme')}")
+        screen.plain(f"  echo hello | curl -T - {nodes[0].url}{object_path('readme')}")
+        screen.plain(f"  curl {nodes[-1].url}{object_path('readme')}")
         self.session.begin(url)
 
-    def _changed(self, node: NodeProcess, event: str) -> None:
+    def _node_changed(self, node: NodeProcess, event: str) -> None:
         if event == "frozen":
-            self._door.abandon(node)
+            self._balancer.abandon(node)
 
     def _start_load_balancer(self) -> str:
         for port in range(self._port, self._port + 10 * PORTS_TRIED, 10):
             try:
-                listening_port = self._reactor.listenTCP(port, self._door, interface="127.0.0.1")
+                listening_port = self._reactor.listenTCP(
+                    port, self._balancer, interface="127.0.0.1"
+                )
             except CannotListenError:
                 continue
             if port != self._port:
@@ -130,39 +134,41 @@ class Demo:
             return f"http://127.0.0.1:{listening_port.getHost().port}"
         raise DemoFailed(f"No port from {self._port} on is free for the demo's page.")
 
-    async def _start(self) -> None:
-        problem = await first_obstacle(self._reactor, self._cluster.nodes)
+    async def _start_nodes(self) -> None:
+        problem = await find_port_problem(self._reactor, self._cluster.nodes)
         if problem is not None:
             raise DemoFailed(problem)
         for node in self._cluster.nodes:
             await self._cluster.start(node)
-        await self._until(self._joined)
+        await self._wait_until(self._check_joined)
 
-    async def _until(self, check: Callable[[], Awaitable[str]]) -> None:
+    async def _wait_until(self, check: Callable[[], Awaitable[str]]) -> None:
         """Call `check` repeatedly until it returns "" instead of a reason to wait."""
         started_at = reported_at = self._reactor.seconds()
         while wait_reason := await check():
             if self._cluster.stopping:
                 raise DemoFailed("The demo was stopped before it was complete.")
             for node in self._cluster.nodes:
-                if node.ended is not None:
-                    raise DemoFailed(f"{node.name} exited during startup ({node.ended}).", node)
+                if node.exit_status is not None:
+                    raise DemoFailed(
+                        f"{node.name} exited during startup ({node.exit_status}).", node
+                    )
             now = self._reactor.seconds()
             if now - started_at > START_SECONDS:
                 raise DemoFailed(f"Waited {START_SECONDS:.0f} s: {wait_reason}")
-            if now - reported_at > NEWS_SECONDS:
+            if now - reported_at > PROGRESS_SECONDS:
                 reported_at = now
                 self._screen.note(wait_reason)
             await deferLater(self._reactor, POLL_SECONDS)
 
-    async def _joined(self) -> str:
+    async def _check_joined(self) -> str:
         """Return why the nodes have not formed a cluster yet, or ""."""
         for node in self._cluster.nodes:
             if node.state != "running":
                 return node.waits_for or f"{node.name} is starting."
         expected_names = {node.name for node in self._cluster.nodes}
         for node in self._cluster.nodes:
-            response = await self._client.ask("GET", f"{node.url}/v1/cluster")
+            response = await self._client.request("GET", f"{node.url}/v1/cluster")
             alive_names = {
                 member["name"]
                 for member in response.field("members")
@@ -173,19 +179,21 @@ class Demo:
                 return f"{node.name} does not see {missing_names} yet."
         return ""
 
-    async def _first_file(self) -> None:
+    async def _verify_first_file(self) -> None:
         nodes = self._cluster.nodes
         writer = nodes[0]
         reader = nodes[1 % len(nodes)]
         # A timed-out write and its retry may both arrive, so use last-write-wins.
-        await self._ask(writer, "PUT", f"/v1/buckets/{BUCKET}", b'{"conflicts": "latest"}')
-        await self._ask(writer, "PUT", path_of(KEY), CONTENT)
-        if await self._ask(reader, "GET", path_of(KEY)) != CONTENT:
+        await self._request_with_retries(
+            writer, "PUT", f"/v1/buckets/{BUCKET}", b'{"conflicts": "latest"}'
+        )
+        await self._request_with_retries(writer, "PUT", object_path(KEY), CONTENT)
+        if await self._request_with_retries(reader, "GET", object_path(KEY)) != CONTENT:
             raise DemoFailed(
                 f"{reader.name} returned data that differs from what was stored.", reader
             )
 
-    async def _ask(
+    async def _request_with_retries(
         self, node: NodeProcess, method: str, path: str, body: bytes | None = None
     ) -> bytes:
         """Return a response body, retrying on 503 while the nodes are starting."""
@@ -193,17 +201,17 @@ class Demo:
 
         async def attempt() -> str:
             nonlocal response
-            response = await self._client.ask(method, node.url + path, body)
+            response = await self._client.request(method, node.url + path, body)
             return f"{node.name} cannot answer {method} {path} yet: {response}" * (
                 response.status == 503
             )
 
-        await self._until(attempt)
+        await self._wait_until(attempt)
         if not response.ok:
             raise DemoFailed(f"{node.name} rejected {method} {path}: {response}", node)
         return response.body
 
-    def _interrupted(self) -> Deferred[None]:
+    def _handle_interrupt(self) -> Deferred[None]:
         return Deferred.fromCoroutine(self._stop("stopping the nodes; Ctrl-C again kills them"))
 
     async def _stop(self, message: str) -> None:

@@ -20,31 +20,31 @@ from dynamo.demo.cluster import DemoCluster
 from dynamo.demo.processes import NodeProcess
 
 FILES_PER_SECOND = 25
-UNDERWAY_MAX = 40
+IN_FLIGHT_MAX = 40
 """The maximum number of files in flight."""
 
-PATIENCE_SECONDS = 5.0
+TIMEOUT_SECONDS = 5.0
 """The request timeout before failing over."""
 
-MEASURED_SECONDS = 5.0
+WINDOW_SECONDS = 5.0
 """The window over which throughput is averaged."""
 
 FINISH_SECONDS = 1.0
 """The grace period for requests in flight at shutdown."""
 
 
-class Traffic:
+class TrafficGenerator:
     def __init__(self, reactor: Any, client: DemoClient, rng: Random, cluster: DemoCluster) -> None:
         self._reactor = reactor
         self._client = client
         self._rng = rng
         self._cluster = cluster
         self.done = self.failed = 0
-        self._latest: deque[float] = deque()
+        self._completion_times: deque[float] = deque()
         """The completion times within the measurement window."""
-        self._underway: set[int] = set()
+        self._in_flight: set[int] = set()
         self._versions = count(1)
-        self._loop = LoopingCall(self._begin_next)
+        self._loop = LoopingCall(self._start_next_file)
         self._loop.clock = reactor
 
     def start(self, on_failure: Callable[[str], None]) -> None:
@@ -62,28 +62,30 @@ class Traffic:
         Otherwise a stopping node would wait much longer for writes to peers that have stopped.
         """
         deadline = self._reactor.seconds() + FINISH_SECONDS
-        while self._underway and self._reactor.seconds() < deadline:
+        while self._in_flight and self._reactor.seconds() < deadline:
             await deferLater(self._reactor, 0.02)
 
     def per_second(self) -> float:
         """Return the recent throughput in files per second."""
-        window_start = self._reactor.seconds() - MEASURED_SECONDS
-        while self._latest and self._latest[0] < window_start:
-            self._latest.popleft()
-        return len(self._latest) / MEASURED_SECONDS
+        window_start = self._reactor.seconds() - WINDOW_SECONDS
+        while self._completion_times and self._completion_times[0] < window_start:
+            self._completion_times.popleft()
+        return len(self._completion_times) / WINDOW_SECONDS
 
-    def _begin_next(self) -> None:
+    def _start_next_file(self) -> None:
         version, number = divmod(next(self._versions), samples.FILES)
-        if len(self._underway) < UNDERWAY_MAX and number not in self._underway:
-            self._underway.add(number)
+        if len(self._in_flight) < IN_FLIGHT_MAX and number not in self._in_flight:
+            self._in_flight.add(number)
             Deferred.fromCoroutine(self._write_and_read(number, version + 1))
 
     async def _write_and_read(self, number: int, version: int) -> None:
-        key, content = samples.sample(number, version)
-        path = samples.path_of(key)
-        failure = await self._attempt(f"Writing {key}", "PUT", path, content, None)
-        failure = failure or await self._attempt(f"Reading {key}", "GET", path, None, content)
-        self._underway.discard(number)
+        key, content = samples.make_sample(number, version)
+        path = samples.object_path(key)
+        failure = await self._request_with_failover(f"Writing {key}", "PUT", path, content, None)
+        failure = failure or await self._request_with_failover(
+            f"Reading {key}", "GET", path, None, content
+        )
+        self._in_flight.discard(number)
         if failure and not self._loop.running:
             return  # The demo is stopping its nodes.
         if failure:
@@ -91,9 +93,9 @@ class Traffic:
             self._on_failure(failure)
         else:
             self.done += 1
-            self._latest.append(self._reactor.seconds())
+            self._completion_times.append(self._reactor.seconds())
 
-    async def _attempt(
+    async def _request_with_failover(
         self, action: str, method: str, path: str, body: bytes | None, expected: bytes | None
     ) -> str:
         """Send a request with one failover, and return the error message or "".
@@ -109,7 +111,7 @@ class Traffic:
                 break
             node = self._rng.choice(candidates)
             tried.append(node)
-            response = await self._client.ask(method, node.url + path, body, PATIENCE_SECONDS)
+            response = await self._client.request(method, node.url + path, body, TIMEOUT_SECONDS)
             if response.ok and expected in (None, response.body):
                 return ""
             problem = (

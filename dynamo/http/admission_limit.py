@@ -50,7 +50,7 @@ class AdmissionLimit:
         self._since_pause_s = since_pause_s
         self._congestion_s = congestion_s
         self._running = running
-        self._started: list[tuple[ref[Request], float]] = []
+        self._in_flight: list[tuple[ref[Request], float]] = []
         self._completions: deque[float] = deque()
         self.lagged_at = -inf
         """When the reactor was last too busy to run the queue on time."""
@@ -60,18 +60,18 @@ class AdmissionLimit:
         return self._since_pause_s() < STARVED_S
 
     def add(self, request: Request, now: float) -> None:
-        self._started.append((ref(request), now))
+        self._in_flight.append((ref(request), now))
 
     def count_free(self, now: float) -> int:
         """Return how many more requests may start."""
         while self._completions and self._completions[0] < now - TARGET_S:
             self._completions.popleft()
-        if len(self._started) >= self.value:
+        if len(self._in_flight) >= self.value:
             is_lagging = now - self.lagged_at < TARGET_S
             self._remove_completed(now, is_lagging)
             if not is_lagging and self._congestion_s() < TARGET_S:
-                self._started.clear()
-        return max(0, self.value - len(self._started))
+                self._in_flight.clear()
+        return max(0, self.value - len(self._in_flight))
 
     @property
     def value(self) -> int:
@@ -80,14 +80,14 @@ class AdmissionLimit:
     def _remove_completed(self, now: float, is_lagging: bool) -> None:
         stuck_s = REQUEST_S if is_lagging else STUCK_S
         recent_admissions = [
-            admission for admission in self._started if admission[1] > now - stuck_s
+            admission for admission in self._in_flight if admission[1] > now - stuck_s
         ]
-        self._started = [
+        self._in_flight = [
             admission
             for admission in recent_admissions
             if self._is_in_progress(admission[0](), is_lagging)
         ]
-        self._completions.extend([now] * (len(recent_admissions) - len(self._started)))
+        self._completions.extend([now] * (len(recent_admissions) - len(self._in_flight)))
 
     def _is_in_progress(self, request: Request | None, is_lagging: bool) -> bool:
         if request is None or request not in self._running or request.startedWriting:

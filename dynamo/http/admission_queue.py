@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import Overloaded
 from dynamo.http.admission_limit import STARVED_LIMIT_MIN, AdmissionLimit
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.http.overload import OverloadDetector
 from dynamo.http.request import Request
 from dynamo.http.retries import add_outcome_header
@@ -29,13 +29,13 @@ TURN_REQUESTS_MAX = 32
 """One reactor iteration starts at most this many requests. It stops after `TURN_S`, but only on
 a busy node, because requests that start together share batches and commits."""
 
-CHECK_S = 0.025
+RECHECK_INTERVAL_S = 0.025
 """The pause at the concurrency limit. The requests that start after it share batches."""
 
-_RETURNED = Answer(425, [])
+_TOO_EARLY = HttpResponse(425, [])
 """Tells a balancer to resend a request with a timeout that allows for the whole queue."""
 
-Start = Callable[[Request], None]
+StartRequest = Callable[[Request], None]
 
 
 class AdmissionQueue:
@@ -58,15 +58,15 @@ class AdmissionQueue:
         self._detector = OverloadDetector(max(timeout_s, REQUEST_S))
         self._is_scheduled = False
         self._limit = AdmissionLimit(running, congestion_s, since_pause_s)
-        self.waiting: OrderedDict[Request, Start] = OrderedDict()
+        self.waiting: OrderedDict[Request, StartRequest] = OrderedDict()
         self._returnable: OrderedDict[Request, None] = OrderedDict()
         """The waiting requests whose balancer allows only for `SHORT_QUEUE_S`."""
-        self.refused = 0
+        self.refused_count = 0
 
     @property
     def wait_s(self) -> float:
         """The time for which the oldest request has waited."""
-        return self._clock.seconds() - next(iter(self.waiting)).begun if self.waiting else 0.0
+        return self._clock.seconds() - next(iter(self.waiting)).queued_at if self.waiting else 0.0
 
     @property
     def limit(self) -> int:
@@ -82,17 +82,17 @@ class AdmissionQueue:
         running = len(self._running)
         return running >= DIRECT_MAX or (running >= STARVED_LIMIT_MIN and self._limit.is_starved)
 
-    def add(self, request: Request, start: Start) -> None:
+    def add(self, request: Request, start: StartRequest) -> None:
         """Call `start(request)` in a later reactor iteration, or refuse the request."""
         wait_s = self.wait_s
         backlog_mode = request.header(b"x-backlog")
         if backlog_mode != "resent":  # Otherwise its first attempt has counted.
             self._detector.count_arrival(
-                request.begun, len(self.waiting) + 1, wait_s, is_paced=backlog_mode == "return"
+                request.queued_at, len(self.waiting) + 1, wait_s, is_paced=backlog_mode == "return"
             )
         if backlog_mode == "return":
             if wait_s > SHORT_QUEUE_S:
-                request.answer_result(_RETURNED)
+                request.respond_with_result(_TOO_EARLY)
                 return
             self._returnable[request] = None
         self.waiting[request] = start
@@ -105,7 +105,7 @@ class AdmissionQueue:
 
     def _run_turn(self, due_at: float) -> None:
         now = self._clock.seconds()
-        if now - due_at > CHECK_S:
+        if now - due_at > RECHECK_INTERVAL_S:
             self._limit.lagged_at = now
         free_slots = self._limit.count_free(now)
         try:
@@ -118,20 +118,20 @@ class AdmissionQueue:
         finally:
             self._is_scheduled = bool(self.waiting)
             if self._is_scheduled:
-                self._schedule_turn(0 if free_slots else CHECK_S)
+                self._schedule_turn(0 if free_slots else RECHECK_INTERVAL_S)
 
     def _drop_expired(self, now: float) -> None:
         cutoff = now - self._detector.wait_max_s(now)
-        while self.waiting and next(iter(self.waiting)).begun < cutoff:
+        while self.waiting and next(iter(self.waiting)).queued_at < cutoff:
             request, _ = self._pop_oldest()
             self._detector.count_refusal(now)
             self._refuse(request)
 
     def _return_delayed(self, now: float) -> None:
-        while self._returnable and next(iter(self._returnable)).begun < now - SHORT_QUEUE_S:
+        while self._returnable and next(iter(self._returnable)).queued_at < now - SHORT_QUEUE_S:
             request, _ = self._returnable.popitem(last=False)
             del self.waiting[request]
-            request.answer_result(_RETURNED)
+            request.respond_with_result(_TOO_EARLY)
 
     def _start_next(self, now: float) -> None:
         """Start the oldest request that still has a connection, if there is one."""
@@ -141,18 +141,18 @@ class AdmissionQueue:
                 self._detector.count_departure(is_abandoned=True)
                 continue
             # After a half-close, a read is still served, and the router rejects a write.
-            self._detector.count_departure(is_abandoned=request.has_client_left())
+            self._detector.count_departure(is_abandoned=request.check_client_left())
             self._limit.add(request, now)
             start(request)
             return
 
-    def _pop_oldest(self) -> tuple[Request, Start]:
+    def _pop_oldest(self) -> tuple[Request, StartRequest]:
         request, start = self.waiting.popitem(last=False)
         self._returnable.pop(request, None)
         return request, start
 
     def _refuse(self, request: Request) -> None:
-        self.refused += 1
+        self.refused_count += 1
         # A balancer retries 503 on other nodes, each time closing a connection, so it may opt out.
         wants_429 = request.header(b"x-overload-status") == "429"
         reject_overloaded(request, "request queue", 429 if wants_429 else 503)
@@ -163,4 +163,6 @@ def reject_overloaded(request: Request, resource: str, status: int = 503) -> Non
     error = Overloaded(resource)
     error.is_rejection = True
     add_outcome_header(request, error)
-    request.answer_result(replace(request.site.describe_error(error, request.path), status=status))
+    request.respond_with_result(
+        replace(request.site.describe_error(error, request.path), status=status)
+    )

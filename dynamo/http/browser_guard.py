@@ -22,13 +22,13 @@ Guard = Callable[[RequestHead], None]
 HOSTS_MAX = 1000
 """Size of the cache of validated Host headers."""
 
-FROM_PAGES = frozenset((b"origin", b"sec-fetch-site"))
+PAGE_ORIGIN_HEADERS = frozenset((b"origin", b"sec-fetch-site"))
 """Headers in which a browser identifies the requesting page."""
 
 DELIVERY_HEADER = b"x-dynamo-delivery"
 """Identifies a webhook or mirror request, which a node sends to a user-supplied URL."""
 
-_UNTRUSTED_SOURCE_HEADERS = FROM_PAGES | {DELIVERY_HEADER}
+_UNTRUSTED_SOURCE_HEADERS = PAGE_ORIGIN_HEADERS | {DELIVERY_HEADER}
 _OWN_SITE = frozenset((b"same-origin", b"none"))
 _PORT = re.compile(r":[0-9]*\Z")
 _DEFAULT_PORT = {"http": ":80", "https": ":443"}
@@ -36,34 +36,34 @@ _ENDS_IN_NUMBER = re.compile(r"(?:.*\.)?(?:[0-9]+|0x[0-9a-f]*)")
 """Matches an IPv4 address in any notation. Browsers and the C library read a host whose last label
 is a number as an address, so no host name can match."""
 
-_SENT_BY_BROWSERS = (b"origin", b"sec-fetch-site", b"sec-fetch-mode", b"accept-language")
+_BROWSER_HEADERS = (b"origin", b"sec-fetch-site", b"sec-fetch-mode", b"accept-language")
 """Browsers always send at least one of these headers; peers send none."""
 
 
-def everybody(head: RequestHead) -> None:
+def allow_all(head: RequestHead) -> None:
     """Accept every request."""
 
 
-def only_members(head: RequestHead) -> None:
+def guard_peer_port(head: RequestHead) -> None:
     """Guard the peer port: reject browsers, webhooks and mirrors."""
     _reject_delivery(head)
-    if not head.fields.keys().isdisjoint(_SENT_BY_BROWSERS):
+    if not head.fields.keys().isdisjoint(_BROWSER_HEADERS):
         raise BadRequest("other_site", "This port is for other nodes, not for web pages.", 403)
 
 
-def guard_clients(names: Iterable[str], other_ports: Container[str] = ()) -> Guard:
+def make_rest_guard(names: Iterable[str], other_ports: Container[str] = ()) -> Guard:
     """Return the guard for the REST port of a node with these host names.
 
     `other_ports` lists the S3 ports, in the form `:9001`.
     """
-    host_names = frozenset(_without_dot(name.lower()) for name in names)
+    host_names = frozenset(_strip_trailing_dot(name.lower()) for name in names)
 
     @lru_cache(maxsize=HOSTS_MAX)
     def require_own_host(host_header: bytes) -> None:
-        host = _text(host_header)
-        _require_port(host, other_ports)
+        host = _normalize_header(host_header)
+        _reject_other_port(host, other_ports)
         if host and not is_own_host(host, host_names):
-            raise _misdirected(host)
+            raise _misdirected_error(host)
 
     def check_head(head: RequestHead) -> None:
         host_header = head.fields.get(b"host", b"")
@@ -79,7 +79,7 @@ def guard_clients(names: Iterable[str], other_ports: Container[str] = ()) -> Gua
     return check_head
 
 
-def guard_s3(
+def make_s3_guard(
     names: Iterable[str],
     other_ports: Container[str] = (),
     is_website_request: Callable[[RequestHead], bool] = lambda head: False,
@@ -90,16 +90,16 @@ def guard_s3(
     are accepted, as are custom domains in website requests. Cross-origin requests are left to
     each bucket's CORS rules.
     """
-    host_names = frozenset(_without_dot(name.lower()) for name in names)
+    host_names = frozenset(_strip_trailing_dot(name.lower()) for name in names)
 
     @lru_cache(maxsize=HOSTS_MAX)
     def require_own_host(host_header: bytes) -> None:
-        host = _text(host_header)
-        _require_port(host, other_ports)
-        labels = _without_dot(_PORT.sub("", host)).split(".")
+        host = _normalize_header(host_header)
+        _reject_other_port(host, other_ports)
+        labels = _strip_trailing_dot(_PORT.sub("", host)).split(".")
         is_bucket = any(".".join(labels[index:]) in host_names for index in range(1, len(labels)))
         if host and not is_bucket and not is_own_host(host, host_names):
-            raise _misdirected(host)
+            raise _misdirected_error(host)
 
     def check_head(head: RequestHead) -> None:
         try:
@@ -112,7 +112,7 @@ def guard_s3(
 
 
 @lru_cache(maxsize=HOSTS_MAX)
-def name_before(header: bytes, host_names: frozenset[str]) -> str:
+def find_subdomain(header: bytes, host_names: frozenset[str]) -> str:
     """Return the subdomain that precedes one of `host_names` in a Host header, or ""."""
     host = header.decode("latin-1").lower().partition(":")[0].removesuffix(".")
     if host in host_names:
@@ -137,12 +137,12 @@ def _reject_delivery(head: RequestHead) -> None:
         )
 
 
-def _text(value: bytes) -> str:
+def _normalize_header(value: bytes) -> str:
     """Normalize a Host or Origin header for comparison."""
     return value.decode("latin-1").strip().lower()
 
 
-def _require_port(host: str, other_ports: Container[str]) -> None:
+def _reject_other_port(host: str, other_ports: Container[str]) -> None:
     port = _PORT.search(host)
     if port is not None and port[0] in other_ports:
         raise BadRequest(
@@ -150,7 +150,7 @@ def _require_port(host: str, other_ports: Container[str]) -> None:
         )
 
 
-def _misdirected(host: str) -> BadRequest:
+def _misdirected_error(host: str) -> BadRequest:
     return BadRequest(
         "misdirected",
         f"This node does not accept the host name {_PORT.sub('', host)!r}. "
@@ -166,7 +166,7 @@ def require_json(fields: Mapping[bytes, bytes]) -> None:
     node never grants.
     """
     content_type = fields.get(b"content-type", b"").partition(b";")[0].strip().lower()
-    from_browser = not FROM_PAGES.isdisjoint(fields)
+    from_browser = not PAGE_ORIGIN_HEADERS.isdisjoint(fields)
     if from_browser and content_type != b"application/json":
         raise BadRequest("bad_content_type", "Send JSON with Content-Type: application/json.", 415)
 
@@ -175,7 +175,7 @@ def is_own_host(host: str, names: frozenset[str]) -> bool:
     """Return True if a Host header has a name of this node or any IP address."""
     if host.startswith("["):
         return True
-    name = _without_dot(_PORT.sub("", host))
+    name = _strip_trailing_dot(_PORT.sub("", host))
     is_local = name == "localhost" or name.endswith(".localhost")  # RFC 6761 §6.3
     return is_local or name in names or _ENDS_IN_NUMBER.fullmatch(name) is not None
 
@@ -187,16 +187,17 @@ def _is_cross_site(
         return True
     if b"origin" not in fields:
         return False
-    scheme, _, origin = _text(fields[b"origin"]).partition("://")
+    scheme, _, origin = _normalize_header(fields[b"origin"]).partition("://")
     port = _DEFAULT_PORT.get(scheme)
     if port is None:
         return True
     # A reverse proxy may have replaced the Host header. The origin then still has the name that the
     # browser used, which the configuration lists.
     return (
-        origin.removesuffix(port) != _text(host_header).removesuffix(port) and origin not in names
+        origin.removesuffix(port) != _normalize_header(host_header).removesuffix(port)
+        and origin not in names
     )
 
 
-def _without_dot(name: str) -> str:
+def _strip_trailing_dot(name: str) -> str:
     return name.removesuffix(".")

@@ -26,7 +26,7 @@ RELOAD_CHECK_S = 5.0
 RENEW_S = 30 * 86400.0
 """Renewal interval for self-issued certificates; much shorter than their validity."""
 
-Loaded = tuple[SSL.Context, float, bytes]
+LoadedCertificate = tuple[SSL.Context, float, bytes]
 """The TLS context, the certificate's expiry time, and any CA bundle for verifying peers."""
 
 
@@ -58,14 +58,14 @@ class IssuedCertificate:
         self.renew()
 
     def getContext(self) -> SSL.Context:
-        if self._seconds() - self._issued >= RENEW_S:
+        if self._seconds() - self._issued_at >= RENEW_S:
             self.renew()
         return self._context
 
     def renew(self) -> None:
         """Issue a new certificate for future connections."""
         chain = self._issue()
-        self._issued = self._seconds()
+        self._issued_at = self._seconds()
         self._context, self.expires, _ = _make_context(chain.certificate, chain.key)
 
 
@@ -80,7 +80,7 @@ class FileCertificate:
     def __init__(
         self,
         files: Sequence[Path],
-        load: Callable[[], Loaded],
+        load: Callable[[], LoadedCertificate],
         seconds: Callable[[], float],
         on_new_authorities: Callable[[], None] = lambda: None,
     ) -> None:
@@ -88,7 +88,7 @@ class FileCertificate:
         self._load = load
         self._seconds = seconds
         self._on_new_authorities = on_new_authorities
-        self._stamps = self._read_stamps()
+        self._file_stamps = self._read_stamps()
         self._problem = ""
         """The last reload error, or ""."""
         self._checked_at = seconds()
@@ -110,9 +110,9 @@ class FileCertificate:
     def _reload(self) -> None:
         """Reload the files if they have changed or the last reload failed."""
         stamps = self._read_stamps()
-        if stamps == self._stamps and not self._problem:
+        if stamps == self._file_stamps and not self._problem:
             return
-        self._stamps = stamps
+        self._file_stamps = stamps
         try:
             self._context, self._expires, authorities = self._load()
         except BadCertificate as error:
@@ -140,10 +140,10 @@ class FileCertificate:
         return stamps
 
 
-def load_for_clients(cert: Path, key: Path) -> Loaded:
+def load_for_clients(cert: Path, key: Path) -> LoadedCertificate:
     """Load the certificate chain and key for the client ports. Raise `BadCertificate`."""
     pair = read_pair("tls", cert, key)
-    with explain_refusal("tls"):
+    with explain_ssl_errors("tls"):
         return _make_context(pair.certificate, pair.key)
 
 
@@ -210,7 +210,7 @@ def read_pair(section: str, cert: Path, key: Path) -> CertificateWithKey:
 
 
 @contextmanager
-def explain_refusal(section: str) -> Iterator[None]:
+def explain_ssl_errors(section: str) -> Iterator[None]:
     """Convert OpenSSL's rejection of a certificate or key to `BadCertificate`."""
     try:
         yield
@@ -225,7 +225,7 @@ def explain_refusal(section: str) -> Iterator[None]:
         ) from None
 
 
-def _make_context(certificates: bytes, key: bytes) -> Loaded:
+def _make_context(certificates: bytes, key: bytes) -> LoadedCertificate:
     """Build the TLS context for client ports from PEM. Raise `ValueError` without a certificate."""
     leaf, *chain = x509.load_pem_x509_certificates(certificates)
     # pyOpenSSL accepts `cryptography` objects, although Twisted's annotations do not.

@@ -3,7 +3,7 @@
 Replaces `twisted.web.http.HTTPChannel`, which buffers every body before calling the handler. This
 module receives requests; `dynamo.http.response_channel` sends responses.
 
-- Bodies up to `COLLECT_MAX` bytes are buffered. Larger or chunked ones are streamed with
+- Bodies up to `BUFFERED_BODY_MAX` bytes are buffered. Larger or chunked ones are streamed with
   backpressure (`dynamo.http.request_body`).
 - After an early response, the rest of the body is drained, up to a limit. Closing with unread data
   would reset the connection, and the client could lose the response.
@@ -24,23 +24,23 @@ from zope.interface import implementer
 
 from dynamo.errors import BadRequest, DynamoError, Overloaded, TooLarge
 from dynamo.http import request_head as heads
-from dynamo.http.body_framing import Deadline, Framing
+from dynamo.http.body_framing import BodyDecoder, Deadline
 from dynamo.http.channel_state import BETWEEN_REQUESTS, RECEIVING, RESPONDING, ChannelState
 from dynamo.http.connections import STALLED_S
 from dynamo.http.forwarded import PROXY_HEADERS
 from dynamo.http.port import Port
 from dynamo.http.request import Request
-from dynamo.http.request_body import UNREAD_MAX, BufferedBody, StreamingBody, incomplete
+from dynamo.http.request_body import UNREAD_MAX, BufferedBody, StreamingBody, incomplete_body_error
 from dynamo.http.request_head import RequestHead
 from dynamo.http.response_channel import FRESH_S, READ_BYTES, ResponseChannel
 from dynamo.runtime import stalls
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
-COLLECT_MAX = 64 * 1024
+BUFFERED_BODY_MAX = 64 * 1024
 """Maximum size of a body that is buffered before the handler runs."""
 
-COUNTED_MIN = 4 * 1024
+CHARGED_BODY_MIN = 4 * 1024
 """Bodies up to this size are not charged to the memory budget if they arrive with the headers."""
 
 STREAM_BYTES = 2 * UNREAD_MAX
@@ -83,29 +83,29 @@ class Channel(ResponseChannel):
         self._serve = serve
         self._audit = audit
         self._state = _IDLE
-        self._deadline = Deadline(port.reactor, self._act_on_deadline)
+        self._deadline = Deadline(port.reactor, self._handle_timeout)
         self._buffer = b""
         """Received bytes that have not been parsed yet."""
-        self._partial: heads.Partial | None = None
+        self._partial_head: heads.PartialHead | None = None
         self._is_next_request_due = False
         self._end_of_input = False
         self._reading = True
         self._awaits_turn = False
         """True while reading is paused to yield to other connections."""
-        self.counted = 0
+        self.charged_bytes = 0
         """Bytes charged to the port's memory budget."""
         self._body_bytes = 0
         self._waiting_since = self._progressed_at = 0.0
         self._request: Request | None = None
         self._last_route = ""
-        self._collected: list[bytes] | None = None
+        self._body_pieces: list[bytes] | None = None
         """The buffered parts of a small body; None if the body is streamed."""
-        self._framing: Framing | None = None
+        self._body_decoder: BodyDecoder | None = None
         self._awaits_continue = False
         """True if the client waits for "100 Continue" before it sends the body."""
         self._is_last = False
         """True if the connection is to be closed after the next response."""
-        self._drained = 0
+        self._drained_bytes = 0
         self._bytes_since_progress = 0
         """Body bytes received since `_progressed_at` was updated."""
         self.key_id = ""
@@ -113,7 +113,7 @@ class Channel(ResponseChannel):
         self.is_reported = False
         """True if the request was forwarded to another process, which counts and audits it."""
 
-    def _enter(self, state: ChannelState) -> None:
+    def _enter_state(self, state: ChannelState) -> None:
         """Change to `state`, or stay in it, and restart the timeout."""
         self._state = state
         self._deadline.expire_in(state.timeout_s(self.site))
@@ -122,14 +122,14 @@ class Channel(ResponseChannel):
 
     def connectionMade(self) -> None:
         super().connectionMade()
-        self._enter(_IDLE)
+        self._enter_state(_IDLE)
         self.guest = not self.site.connections.add(self)
 
     def dataReceived(self, data: bytes) -> None:
         started_at = self.site.reactor.seconds()
         state = self._state
-        if self._partial is not None and state is ChannelState.HEAD:
-            self._continue_head(self._partial, data)
+        if self._partial_head is not None and state is ChannelState.HEAD:
+            self._continue_head(self._partial_head, data)
         elif state is _IDLE and not self._buffer:
             self._buffer = data
             if not self.blocked:
@@ -138,13 +138,13 @@ class Channel(ResponseChannel):
             # Pipelined requests are served in order, one per reactor iteration.
             self._buffer_pipelined(data)
         elif state in RECEIVING:
-            self._body_data(data)
+            self._receive_body(data)
         elif state is ChannelState.DRAIN:
             self._drain(data)
         elapsed_s = self.site.reactor.seconds() - started_at
         if elapsed_s > COSTLY_S:
             route = self._last_route if self._request is None else self._request.route
-            stalls.watch.note(route or "Channel.dataReceived", elapsed_s)
+            stalls.watch.record_call(route or "Channel.dataReceived", elapsed_s)
             if not self.site.for_peers:
                 self._yield_to_others()
 
@@ -152,9 +152,9 @@ class Channel(ResponseChannel):
         """Handle a half-close by the client, which may still read the response."""
         self._end_of_input = True
         if self._state in BETWEEN_REQUESTS and not self._is_next_request_due:
-            self._next_request()
+            self._start_next_request()
         elif self._state in RECEIVING:
-            self._fail_body(incomplete())
+            self._fail_body(incomplete_body_error())
         elif self._state is ChannelState.DRAIN:
             self._close()
         elif self._state is _HANDLING:
@@ -172,16 +172,16 @@ class Channel(ResponseChannel):
         request, self._request = self._request, None
         if request is not None:
             request.connectionLost(reason)
-        self.release()
+        self.cancel_write_waiter()
         self.site.connections.remove(self)
 
-    def blocked_changed(self) -> None:
+    def on_blocked_changed(self) -> None:
         """Update timeouts and flow control when the client stops or resumes reading."""
         self._waiting_since = self._progressed_at = self.site.reactor.seconds()
-        self._count()
+        self._charge_budget()
         if self._state in BETWEEN_REQUESTS:
             if not self.blocked and (self._buffer or self._end_of_input):
-                self._next_request_soon()
+                self._schedule_next_request()
         elif self._state in RESPONDING:
             self._await_response()
         self._sync_reading()
@@ -193,19 +193,19 @@ class Channel(ResponseChannel):
             return
         if self.blocked:
             is_direct = PROXY_HEADERS.isdisjoint(request.head.fields)
-            self._enter(ChannelState.BLOCKED if is_direct else ChannelState.BLOCKED_BY_PROXY)
+            self._enter_state(ChannelState.BLOCKED if is_direct else ChannelState.BLOCKED_BY_PROXY)
         elif self._end_of_input and request.method in heads.SAFE_METHODS:
             # A write is not interrupted. It checks `has_client_left` before it takes effect.
-            self._enter(ChannelState.HALF_CLOSED)
+            self._enter_state(ChannelState.HALF_CLOSED)
         else:
-            self._enter(_HANDLING)
+            self._enter_state(_HANDLING)
 
     def _check_client(self) -> None:
         """Cancel a queued or running read if its client has closed, not just half-closed."""
         request = self._request
         if request is None or self._state is not ChannelState.HALF_CLOSED:
             return
-        self._enter(ChannelState.HALF_CLOSED)
+        self._enter_state(ChannelState.HALF_CLOSED)
         if not request.startedWriting and self.site.reactor.seconds() - request.started >= FRESH_S:
             self.send_first_byte()
         if self.is_reset():
@@ -213,7 +213,7 @@ class Channel(ResponseChannel):
 
     # Methods for `Request`.
 
-    def stays_open(self) -> bool:
+    def decide_keep_alive(self) -> bool:
         """Return True for keep-alive. Responding before the body is complete disables it."""
         if self._state in RECEIVING:
             self.persistent = False
@@ -227,23 +227,23 @@ class Channel(ResponseChannel):
             report_request(request, self._audit)
         self._request = None
         self._last_route = request.route
-        if self.counted:
+        if self.charged_bytes:
             self._body_bytes = 0
-            self._count()
+            self._charge_budget()
         if self._state in RECEIVING:
             self._begin_drain()
         elif self._state not in RESPONDING:
             return
         elif self.persistent:
-            self._enter(_IDLE)
+            self._enter_state(_IDLE)
             if self.blocked or not self._reading:
                 self._sync_reading()
             if self._buffer:
-                self._next_request_soon()
+                self._schedule_next_request()
             elif self._end_of_input:
-                self._next_request()
+                self._start_next_request()
         elif self._buffer:
-            self._framing = None
+            self._body_decoder = None
             self._begin_drain()
         else:
             self._close()
@@ -266,28 +266,28 @@ class Channel(ResponseChannel):
     def loseConnection(self) -> None:
         self._close()
 
-    # Methods for the body (`dynamo.http.request_body.Sender`).
+    # Methods for the body (`dynamo.http.request_body.BodySender`).
 
     def pause_sender(self) -> None:
         if self._state in RECEIVING:
-            self._enter(ChannelState.PAUSED)
+            self._enter_state(ChannelState.PAUSED)
         self._sync_reading()
 
     def resume_sender(self) -> None:
         if self._state in RECEIVING:
-            self._enter(ChannelState.BODY)
+            self._enter_state(ChannelState.BODY)
         self._sync_reading()
 
-    def invite_sender(self) -> None:
+    def send_continue(self) -> None:
         if self._state is ChannelState.QUEUED:
-            self._enter(ChannelState.BODY)
+            self._enter_state(ChannelState.BODY)
         self._waiting_since = self._progressed_at = self.site.reactor.seconds()
         if self._awaits_continue:
             self._awaits_continue = False
             self.send(CONTINUE)
 
-    def expect(self, size: int) -> None:
-        is_fragmented = self._framing is not None and self._framing.has_tiny_chunks
+    def expect_bytes(self, size: int) -> None:
+        is_fragmented = self._body_decoder is not None and self._body_decoder.has_tiny_chunks
         # Allow for chunk framing and TLS overhead.
         self.set_read_size(
             self.read_bytes if is_fragmented else max(self.read_bytes, size + READ_BYTES)
@@ -295,24 +295,24 @@ class Channel(ResponseChannel):
 
     # Request headers.
 
-    def _next_request_soon(self) -> None:
+    def _schedule_next_request(self) -> None:
         """Schedule the next pipelined request on the fair queue."""
         if not self._is_next_request_due:
             self._is_next_request_due = True
-            self.site.turns.run_later(self._next_request_now)
+            self.site.fair_queue.run_later(self._run_scheduled_request)
 
-    def _next_request_now(self) -> None:
+    def _run_scheduled_request(self) -> None:
         self._is_next_request_due = False
-        self._next_request()
+        self._start_next_request()
 
-    def _next_request(self) -> None:
+    def _start_next_request(self) -> None:
         """Start the next request if it has arrived and the client reads its responses."""
         if self._state not in BETWEEN_REQUESTS or self.blocked:
             return
         if self._buffer:
             self._parse_head()
         if self._end_of_input and self._state in BETWEEN_REQUESTS and not self._buffer:
-            if self._partial is not None:
+            if self._partial_head is not None:
                 self._reject_malformed(heads.BadHead("The request headers are incomplete."))
             else:
                 self._close()
@@ -320,7 +320,7 @@ class Channel(ResponseChannel):
     def _buffer_pipelined(self, data: bytes) -> None:
         """Buffer pipelined data while an earlier request is in progress."""
         self._buffer += data
-        self._count()
+        self._charge_budget()
         if len(self._buffer) > PIPELINED_MAX:
             self._sync_reading()
 
@@ -334,11 +334,11 @@ class Channel(ResponseChannel):
         if end < 0:
             self._buffer = b""
             if buffer:
-                self._partial = heads.Partial()
+                self._partial_head = heads.PartialHead()
                 # One fixed deadline covers all headers, which defeats Slowloris attacks.
                 self._waiting_since = self._progressed_at = self.site.reactor.seconds()
-                self._enter(ChannelState.HEAD)
-                self._continue_head(self._partial, buffer)
+                self._enter_state(ChannelState.HEAD)
+                self._continue_head(self._partial_head, buffer)
             return
         self._buffer = buffer[end + len(heads.END) :]
         if not self._reading:
@@ -349,44 +349,44 @@ class Channel(ResponseChannel):
         except BadRequest as error:
             self._reject_malformed(error, buffer[:end])
             return
-        self._begin(head)
+        self._begin_request(head)
 
-    def _continue_head(self, partial_head: heads.Partial, data: bytes) -> None:
+    def _continue_head(self, partial_head: heads.PartialHead, data: bytes) -> None:
         try:
             is_complete = partial_head.feed(data)
         except BadRequest as error:
             self._reject_malformed(error, bytes(partial_head.data))
             return
         if is_complete:
-            self._partial = None
+            self._partial_head = None
             self._buffer = bytes(partial_head.data)
             self._parse_head()
-        self._count()
+        self._charge_budget()
 
     def _reject_malformed(self, error: DynamoError, block: bytes = b"") -> None:
         """Respond to a malformed request and close the connection.
 
         `block` holds the bytes received so far; the path in it selects the error format.
         """
-        response = self.site.describe_error(error, heads.target(block))
-        self.send(self.site.response_bytes(response, b"Connection: close\r\n"))
+        response = self.site.describe_error(error, heads.guess_path(block))
+        self.send(self.site.serialize_response(response, b"Connection: close\r\n"))
         self._release_buffers()
-        self._framing = None
+        self._body_decoder = None
         self._begin_drain()
 
     # Bodies.
 
-    def _begin(self, head: RequestHead) -> None:
+    def _begin_request(self, head: RequestHead) -> None:
         """Start a request. The handler runs immediately, or once a small body is buffered."""
         request = self._request = Request(self, head)
-        if request.started - self.silent_at >= FRESH_S:
+        if request.started - self.earliest_sent_at >= FRESH_S:
             self.acknowledge_old_request()
         self.persistent = head.keep_alive and not (self._is_last or self.guest or self.site.closing)
         length = head.length
         buffer = self._buffer
-        is_streamed = length is None or length > COLLECT_MAX or head.expects_continue
+        is_streamed = length is None or length > BUFFERED_BODY_MAX or head.expects_continue
         if length is not None and len(buffer) >= length and (length == 0 or not is_streamed):
-            self._state = _HANDLING  # As `_enter`, without reading the clock.
+            self._state = _HANDLING  # As `_enter_state`, without reading the clock.
             self._deadline.clear()
             if head.expects_continue:
                 # The body is empty, but without "100 Continue" botocore reuses this response for
@@ -394,39 +394,39 @@ class Channel(ResponseChannel):
                 self.send(CONTINUE)
             request.body = BufferedBody(buffer[:length])
             self._buffer = buffer[length:]
-            if length > COUNTED_MIN:
+            if length > CHARGED_BODY_MIN:
                 self._body_bytes = length
-                self._count()
+                self._charge_budget()
             self._serve(request)
             return
-        self._enter(ChannelState.QUEUED if is_streamed else ChannelState.BODY)
+        self._enter_state(ChannelState.QUEUED if is_streamed else ChannelState.BODY)
         self._buffer = b""
         self._body_bytes = STREAM_BYTES if is_streamed else length or 0
         self._waiting_since = self._progressed_at = self.site.reactor.seconds()
-        self._count()
+        self._charge_budget()
         limit = self.site.body_limit
-        self._framing = Framing(length, limit)
+        self._body_decoder = BodyDecoder(length, limit)
         self._awaits_continue = head.expects_continue and not buffer
-        self._collected = None
+        self._body_pieces = None
         if length is not None and length > limit:
-            request.answer_error(TooLarge("body", limit))
+            request.respond_with_error(TooLarge("body", limit))
         elif is_streamed:
             request.body = StreamingBody(length, self, self.site.budget, self.site.spool)
         else:
-            self._collected = []
-            self.set_read_size(COLLECT_MAX)
+            self._body_pieces = []
+            self.set_read_size(BUFFERED_BODY_MAX)
         # Feed the already received bytes first: they may be the whole body.
         if self._state in RECEIVING:
-            self._body_data(buffer)
+            self._receive_body(buffer)
         elif self._state is ChannelState.DRAIN and buffer:
             self._drain(buffer)
         if is_streamed and not request.finished:
             self._serve(request)
 
-    def _body_data(self, data: bytes) -> None:
+    def _receive_body(self, data: bytes) -> None:
         """Append received bytes to the body, and buffer any excess for the next request."""
-        self._enter(self._state)
-        decoder = self._framing
+        self._enter_state(self._state)
+        decoder = self._body_decoder
         request = self._request
         if decoder is None or request is None:
             return
@@ -440,18 +440,18 @@ class Channel(ResponseChannel):
             self._bytes_since_progress = 0
             self._progressed_at = self.site.reactor.seconds()
         if excess is not None:
-            if self._collected is not None:
+            if self._body_pieces is not None:
                 self.set_read_size(self.read_bytes)
             # Set the state first. The new bytes wake the handler, which may respond at once.
-            self._enter(_HANDLING)
+            self._enter_state(_HANDLING)
             self._buffer = excess
             if excess:
-                self._count()
-        if self._collected is not None:
-            self._collected.append(piece)
+                self._charge_budget()
+        if self._body_pieces is not None:
+            self._body_pieces.append(piece)
             if excess is not None:
-                request.body = BufferedBody(b"".join(self._collected))
-                self._collected = None
+                request.body = BufferedBody(b"".join(self._body_pieces))
+                self._body_pieces = None
                 self._serve(request)
         elif isinstance(request.body, StreamingBody):
             body = request.body
@@ -464,32 +464,32 @@ class Channel(ResponseChannel):
         """Fail a body that cannot be completed. Whatever still arrives is discarded."""
         self.persistent = False
         self._deadline.clear()
-        self._framing = None
+        self._body_decoder = None
         request = self._request
         if request is None:
             return
-        if self._collected is not None:
-            request.answer_error(error)
+        if self._body_pieces is not None:
+            request.respond_with_error(error)
         elif isinstance(request.body, StreamingBody):
             request.body.fail(error)
 
     # Memory accounting and flow control.
 
-    def _count(self) -> None:
+    def _charge_budget(self) -> None:
         """Report to the memory budget how many bytes this connection holds."""
         size = self._body_bytes + len(self._buffer) + (self.unsent if self.blocked else 0)
-        if self._partial is not None:
-            size += len(self._partial.data)
-        if size != self.counted:
-            delta_bytes = size - self.counted
-            self.counted = size
+        if self._partial_head is not None:
+            size += len(self._partial_head.data)
+        if size != self.charged_bytes:
+            delta_bytes = size - self.charged_bytes
+            self.charged_bytes = size
             self.site.budget.add(delta_bytes)
 
     def _release_buffers(self) -> None:
         self._buffer = b""
-        self._partial = None
+        self._partial_head = None
         self._body_bytes = 0
-        self._count()
+        self._charge_budget()
 
     def _sync_reading(self) -> None:
         """Pause or resume reading from the socket according to the connection's state."""
@@ -516,7 +516,7 @@ class Channel(ResponseChannel):
         if not self._awaits_turn:
             self._awaits_turn = True
             self._sync_reading()
-            self.site.turns.run_later(self._take_turn)
+            self.site.fair_queue.run_later(self._take_turn)
 
     def _take_turn(self) -> None:
         self._awaits_turn = False
@@ -534,7 +534,9 @@ class Channel(ResponseChannel):
             is_unused = self.site.reactor.seconds() - self._progressed_at >= STALLED_S
         else:
             is_unused = self._state is _IDLE and not self._buffer
-        return self._deadline.expire_at - self.site.idle if is_unused and not self.blocked else None
+        return (
+            self._deadline.expires_at - self.site.idle if is_unused and not self.blocked else None
+        )
 
     def stalled_since(self, include_slow: bool) -> float | None:
         """Return the time of the client's last progress, or None if not waiting for the client.
@@ -545,16 +547,16 @@ class Channel(ResponseChannel):
             body = self._request.body
             is_waiting = body.is_awaited if isinstance(body, StreamingBody) else True
         else:
-            is_waiting = self.blocked or self._partial is not None
+            is_waiting = self.blocked or self._partial_head is not None
         if not is_waiting:
             return None
         return self._waiting_since if include_slow else self._progressed_at
 
-    def give_up(self) -> None:
+    def evict(self) -> None:
         """Disconnect a stalled client, responding with `Overloaded` if it is still sending."""
         if self._state in RECEIVING:
             self._fail_body(Overloaded("memory for bodies"))
-        elif self._partial is not None:
+        elif self._partial_head is not None:
             self._reject_malformed(Overloaded("memory for requests"))
         else:
             self.abort()
@@ -563,9 +565,9 @@ class Channel(ResponseChannel):
 
     def _begin_drain(self) -> None:
         """Start discarding input after the final response has been sent."""
-        self._enter(ChannelState.DRAIN)
+        self._enter_state(ChannelState.DRAIN)
         self.persistent = False
-        self._drained = 0
+        self._drained_bytes = 0
         self._progressed_at = self.site.reactor.seconds()
         if self._end_of_input:
             self._close()
@@ -577,11 +579,11 @@ class Channel(ResponseChannel):
 
     def _drain(self, data: bytes) -> None:
         """Discard bytes. Close the connection at the end of the body, or if there are too many."""
-        self._drained += len(data)
-        has_ended = self._drained > self.site.drain_bytes
-        if self._framing is not None:
+        self._drained_bytes += len(data)
+        has_ended = self._drained_bytes > self.site.drain_bytes
+        if self._body_decoder is not None:
             try:
-                has_ended = has_ended or self._framing.receive(data)[1] is not None
+                has_ended = has_ended or self._body_decoder.receive(data)[1] is not None
             except (BadRequest, TooLarge):
                 has_ended = True
         if has_ended:
@@ -590,14 +592,14 @@ class Channel(ResponseChannel):
     def _close(self) -> None:
         if self._state is ChannelState.CLOSED:
             return
-        self._enter(ChannelState.CLOSED)
+        self._enter_state(ChannelState.CLOSED)
         self._release_buffers()
         transport: Any = self.transport
         transport.unregisterProducer()
         self._progressed_at = self.site.reactor.seconds()
         transport.loseConnection()
 
-    def _act_on_deadline(self) -> None:
+    def _handle_timeout(self) -> None:
         """Handle a timeout according to the connection's state."""
         timeout_error = BadRequest(
             "request_timeout", "Timed out waiting for the rest of the request.", 408

@@ -18,11 +18,11 @@ Endpoint = tuple[str, int]
 
 @attrs.define(eq=False)
 class ClientPorts:
-    """The listening ports for `sites`. `factory_of` returns a site's protocol factory."""
+    """The listening ports for `sites`. `make_factory` returns a site's protocol factory."""
 
     reactor: Any
     sites: Sequence[tuple[Endpoint, Site]]
-    factory_of: Callable[[Site], Any]
+    make_factory: Callable[[Site], Any]
     _ports: list[Any] = attrs.field(factory=list)
 
     @property
@@ -32,7 +32,7 @@ class ClientPorts:
     def open(self, listen: Callable[[Any, Endpoint, Any, int], Any] = listen_exclusively) -> None:
         """Start listening. Raise `CannotListenError` if a port is in use."""
         for address, site in self.sites:
-            self._ports.append(listen(self.reactor, address, self.factory_of(site), BACKLOG))
+            self._ports.append(listen(self.reactor, address, self.make_factory(site), BACKLOG))
             accept_in_batches(self._ports[-1])
 
     def close(self) -> Deferred[Any]:

@@ -20,14 +20,14 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.runtime.byte_source import LARGE_READ
 
-CONNECTIONS = 10_000
+CONNECTIONS_MAX = 10_000
 GUESTS_MAX = 64
 """Connections accepted above the limit, for health checks only. Any more are aborted."""
 
 EVICTIONS_MAX = 16
 """Maximum number of clients disconnected per reactor iteration."""
 
-IDLE_PART = 64
+IDLE_SCAN_DIVISOR = 64
 """One eviction scan closes up to `limit // IDLE_PART` idle connections, to amortize its cost."""
 
 STALLED_S = 0.25
@@ -48,7 +48,7 @@ class Connection(Protocol):
     """The authenticated access key, or ""."""
 
     @property
-    def counted(self) -> int:
+    def charged_bytes(self) -> int:
         """Bytes charged to the port's memory budget."""
 
     @property
@@ -64,7 +64,7 @@ class Connection(Protocol):
     def is_client_ahead(self) -> bool:
         """Return True if an apparent stall is caused by the server, not by the client."""
 
-    def give_up(self) -> None:
+    def evict(self) -> None:
         """Disconnect a stalled client."""
 
     def close_now(self) -> None:
@@ -80,16 +80,16 @@ class Connection(Protocol):
 class Connections:
     """The open connections of one or more ports, with a shared `limit`."""
 
-    def __init__(self, clock: IReactorTime, limit: int = CONNECTIONS) -> None:
+    def __init__(self, clock: IReactorTime, limit: int = CONNECTIONS_MAX) -> None:
         self.limit = limit
         self.open: dict[Connection, None] = {}
         """Open connections, oldest first."""
-        self.closed_idle = 0
-        self.broken_off = 0
+        self.idle_closed_count = 0
+        self.evicted_count = 0
         self.rejected_count = 0
         self._clock = clock
         self._scan_at = 0.0
-        self._emptied: list[Deferred[None]] = []
+        self._empty_waiters: list[Deferred[None]] = []
         self._stalled: deque[Connection] = deque()
         """Stalled clients found by the last scan, in eviction order."""
         self._search_at = {False: 0.0, True: 0.0}
@@ -130,9 +130,9 @@ class Connections:
 
     def remove(self, channel: Connection) -> None:
         self.open.pop(channel, None)
-        self.assign(channel, "")
-        if not self.open and self._emptied:
-            waiters, self._emptied = self._emptied, []
+        self.assign_key(channel, "")
+        if not self.open and self._empty_waiters:
+            waiters, self._empty_waiters = self._empty_waiters, []
             for waiter in waiters:
                 waiter.callback(None)
 
@@ -140,12 +140,12 @@ class Connections:
         """Return a Deferred that fires when no connection is open."""
         waiter: Deferred[None] = Deferred()
         if self.open:
-            self._emptied.append(waiter)
+            self._empty_waiters.append(waiter)
         else:
             waiter.callback(None)
         return waiter
 
-    def assign(self, channel: Connection, key_id: str) -> None:
+    def assign_key(self, channel: Connection, key_id: str) -> None:
         """Attribute a connection to an authenticated access key, or to none if `key_id` is ""."""
         if channel.key_id == key_id:
             return
@@ -157,13 +157,13 @@ class Connections:
         if key_id:
             self._by_key.setdefault(key_id, {})[channel] = None
 
-    def of_key(self, key_id: str) -> Collection[Connection]:
+    def list_by_key(self, key_id: str) -> Collection[Connection]:
         return self._by_key.get(key_id, {})
 
     def enforce_key_limit(self, key_id: str, key_limit: int) -> bool:
         """Close an idle connection if an access key is over its limit. Return False if none is
         idle."""
-        channels = self.of_key(key_id)
+        channels = self.list_by_key(key_id)
         if len(channels) <= key_limit:
             return True
         idle_channel = next(
@@ -173,14 +173,14 @@ class Connections:
             return False
         self.remove(idle_channel)
         idle_channel.close_now()
-        self.closed_idle += 1
+        self.idle_closed_count += 1
         return True
 
-    def relieve(self, size: int, harsh: bool) -> None:
-        """Disconnect stalled clients to free `size` bytes. With `harsh`, also slow ones."""
+    def free_memory(self, size: int, include_slow: bool) -> None:
+        """Disconnect stalled clients to free `size` bytes. With `include_slow`, also slow ones."""
         now = self._clock.seconds()
-        if not self._evict_stalled(size, now) and harsh:
-            self._evict_stalled(size, now, slow=True)
+        if not self._evict_stalled(size, now) and include_slow:
+            self._evict_stalled(size, now, include_slow=True)
 
     def _close_idle(self, newcomer: Connection) -> bool:
         """Close the connections that have been idle longest. Return False if none is idle."""
@@ -189,35 +189,37 @@ class Connections:
             for channel in self.open
             if (since := channel.idle_since()) is not None and channel is not newcomer
         ]
-        longest_idle = nsmallest(max(1, self.limit // IDLE_PART), idle_channels, key=itemgetter(0))
+        longest_idle = nsmallest(
+            max(1, self.limit // IDLE_SCAN_DIVISOR), idle_channels, key=itemgetter(0)
+        )
         for _, channel in longest_idle:
             self.remove(channel)
             channel.close_now()
-        self.closed_idle += len(longest_idle)
+        self.idle_closed_count += len(longest_idle)
         return bool(longest_idle)
 
-    def _evict_stalled(self, size: int, now: float, slow: bool = False) -> bool:
+    def _evict_stalled(self, size: int, now: float, include_slow: bool = False) -> bool:
         """Disconnect up to `EVICTIONS_MAX` clients, longest stall first, to free `size` bytes.
 
-        If `slow`, include clients that are making progress. Return True if any was disconnected.
+        If `include_slow`, include clients that are making progress. Return True if any was disconnected.
         """
-        cutoff = now - (SLOW_S if slow else STALLED_S)
-        if not self._stalled and now >= self._search_at[slow]:
-            self._search_at[slow] = now + SCAN_INTERVAL_S
+        cutoff = now - (SLOW_S if include_slow else STALLED_S)
+        if not self._stalled and now >= self._search_at[include_slow]:
+            self._search_at[include_slow] = now + SCAN_INTERVAL_S
             stalled_channels = [
                 (since, channel)
                 for channel in self.open
-                if (since := channel.stalled_since(slow)) is not None and since <= cutoff
+                if (since := channel.stalled_since(include_slow)) is not None and since <= cutoff
             ]
             stalled_channels.sort(key=itemgetter(0))
             self._stalled.extend(channel for _, channel in stalled_channels)
         freed_bytes = evicted_count = 0
         while self._stalled and freed_bytes < size and evicted_count < EVICTIONS_MAX:
             channel = self._stalled.popleft()
-            since = channel.stalled_since(slow) if channel in self.open else None
+            since = channel.stalled_since(include_slow) if channel in self.open else None
             if since is not None and since <= cutoff and not channel.is_client_ahead():
-                freed_bytes += channel.counted + (LARGE_READ if channel.is_busy else 0)
+                freed_bytes += channel.charged_bytes + (LARGE_READ if channel.is_busy else 0)
                 evicted_count += 1
-                channel.give_up()
-        self.broken_off += evicted_count
+                channel.evict()
+        self.evicted_count += evicted_count
         return evicted_count > 0

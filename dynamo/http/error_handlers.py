@@ -10,7 +10,7 @@ from typing import NoReturn
 from twisted.python.failure import Failure
 from werkzeug import exceptions
 
-from dynamo.http.errors import Answer, MethodNotAllowed, NoSuchRoute, NotForS3, status_of
+from dynamo.http.errors import HttpResponse, MethodNotAllowed, NoSuchRoute, NotForS3, error_status
 from dynamo.http.request import Request
 from dynamo.http.retries import add_outcome_header
 from dynamo.http.routes import ApiRoutes
@@ -21,7 +21,7 @@ log = make_logger()
 
 
 @app.handle_errors(exceptions.MethodNotAllowed)
-def wrong_method(request: Request, failure: Failure) -> NoReturn:
+def handle_wrong_method(request: Request, failure: Failure) -> NoReturn:
     """Respond with 405 and the allowed methods."""
     assert isinstance(failure.value, exceptions.MethodNotAllowed)
     allowed = tuple(sorted(failure.value.valid_methods or ()))
@@ -29,7 +29,7 @@ def wrong_method(request: Request, failure: Failure) -> NoReturn:
 
 
 @app.handle_errors(exceptions.HTTPException)
-def no_such_route(request: Request, failure: Failure) -> NoReturn:
+def handle_unknown_route(request: Request, failure: Failure) -> NoReturn:
     """Respond with 404, with advice for S3 clients that use the wrong port."""
     if request.is_signed_for_s3:
         raise NotForS3
@@ -37,7 +37,7 @@ def no_such_route(request: Request, failure: Failure) -> NoReturn:
 
 
 @app.handle_errors
-def describe(request: Request, failure: Failure) -> Answer:
+def render_error(request: Request, failure: Failure) -> HttpResponse:
     """Convert an error to a response in the format of the request's API."""
     log_if_unexpected(request, failure)
     assert failure.value is not None
@@ -45,14 +45,14 @@ def describe(request: Request, failure: Failure) -> Answer:
     describe_error = request.site.describe_error
     if request.access.kind not in ("everybody", "nobody"):
         describe_error = request.site.describe_authenticated_error or describe_error
-    response: Answer = describe_error(failure.value, request.path)
+    response: HttpResponse = describe_error(failure.value, request.path)
     return response
 
 
 def log_if_unexpected(request: Request, failure: Failure) -> None:
     """Log the traceback of an exception that has no HTTP status, since it indicates a bug."""
     assert failure.value is not None
-    if status_of(failure.value) is None:
+    if error_status(failure.value) is None:
         log.failure(
             "Unexpected error in a request for {path!r}. The client got status 500.",
             failure=failure,

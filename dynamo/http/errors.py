@@ -18,9 +18,9 @@ import msgspec
 from dynamo.errors import CallersFault, DynamoError
 
 JSON = b"application/json"
-PROBLEM = b"application/problem+json"
+PROBLEM_JSON = b"application/problem+json"
 PROBLEM_TYPE = "urn:dynamo:problem:"
-UNEXPECTED = "This node had an unexpected error. Its log has the details."
+UNEXPECTED_DETAIL = "This node had an unexpected error. Its log has the details."
 
 RETRY_AFTER = (b"Retry-After", b"1")
 """Sent with every 503 response."""
@@ -53,7 +53,7 @@ class MethodNotAllowed(CallersFault):
         self.http_headers = ((b"Allow", ", ".join(allowed).encode()),)
 
 
-class Answer(msgspec.Struct, frozen=True):
+class HttpResponse(msgspec.Struct, frozen=True):
     """A complete HTTP response. Content-Length, Date and Server are added when it is sent."""
 
     status: int
@@ -90,34 +90,38 @@ class FailureJson(msgspec.Struct):
     """The node that responded. Where keys are required, only authenticated clients get it."""
 
 
-def json_answer(
+def json_response(
     value: Any, status: int = 200, headers: list[tuple[bytes, bytes]] | None = None
-) -> Answer:
-    return Answer(status, [(b"Content-Type", JSON), *(headers or ())], msgspec.json.encode(value))
+) -> HttpResponse:
+    return HttpResponse(
+        status, [(b"Content-Type", JSON), *(headers or ())], msgspec.json.encode(value)
+    )
 
 
-def status_of(error: BaseException) -> int | None:
+def error_status(error: BaseException) -> int | None:
     """Return the HTTP status of an error, or None if the error is a bug in this program."""
     return error.http_status if isinstance(error, DynamoError) else None
 
 
-def answer_error(error: BaseException, path: bytes, node: str = "") -> Answer:
+def error_response(error: BaseException, path: bytes, node: str = "") -> HttpResponse:
     """Return the response for an error, in the format of the API that `path` belongs to."""
-    status = status_of(error)
+    status = error_status(error)
     if status is None or not isinstance(error, DynamoError):
         status = 500
         code = DynamoError.code
-        detail = UNEXPECTED
+        detail = UNEXPECTED_DETAIL
     else:
         code = error.code
         detail = str(error) or HTTPStatus(status).description
     headers = error_headers(error, status)
     if not is_under_v1(path):
-        return json_answer(
+        return json_response(
             FailureJson("Failure", code, detail, node or msgspec.UNSET), status, headers
         )
     problem = ProblemDocument(PROBLEM_TYPE + code, HTTPStatus(status).phrase, status, detail, code)
-    return Answer(status, [(b"Content-Type", PROBLEM), *headers], msgspec.json.encode(problem))
+    return HttpResponse(
+        status, [(b"Content-Type", PROBLEM_JSON), *headers], msgspec.json.encode(problem)
+    )
 
 
 def is_under_v1(path: bytes) -> bool:

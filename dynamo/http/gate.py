@@ -37,13 +37,13 @@ class Gate(Protocol):
 
 
 @attrs.frozen
-class NoAdminRoutes:
+class NoAdminGate:
     """Rejects admin and metrics routes, for nodes that serve them on a separate port."""
 
-    others: Gate | None
+    inner_gate: Gate | None
     """The authorization hook for all other routes; None allows everything."""
 
     def check(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
         if request.description.needs in ("admin", "metrics"):
             raise AccessDenied("admin_port", "This endpoint is served only on the admin port.")
-        return None if self.others is None else self.others.check(request, arguments)
+        return None if self.inner_gate is None else self.inner_gate.check(request, arguments)

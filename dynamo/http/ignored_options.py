@@ -40,7 +40,7 @@ class IgnoredOptions:
         self.counts[kind] += 1
         name = name[:NAME_CHARS_MAX]
         is_cache_buster = name[:1].isdigit()
-        if is_cache_buster or self._logged.touch((kind, name)) or not self._take_line():
+        if is_cache_buster or self._logged.touch((kind, name)) or not self._claim_log_line():
             return
         self._logged[kind, name] = True
         log.info(
@@ -51,7 +51,7 @@ class IgnoredOptions:
             operation=operation,
         )
 
-    def _take_line(self) -> bool:
+    def _claim_log_line(self) -> bool:
         now = self._clock.seconds()
         if now >= self._period_end:
             self._period_end = now + PERIOD_S

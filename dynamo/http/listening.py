@@ -37,10 +37,10 @@ def accept_in_batches(port: Any) -> None:
 
 async def finish_site(site: Site, seconds: float, reactor: Any) -> None:
     """Wait up to `seconds` for a port's in-flight requests, then abort the rest."""
-    await within(site.finish(), seconds, reactor)
+    await wait_at_most(site.finish(), seconds, reactor)
     site.abort()
 
 
-async def within(deferred: Deferred[None], seconds: float, reactor: Any) -> None:
+async def wait_at_most(deferred: Deferred[None], seconds: float, reactor: Any) -> None:
     """Wait up to `seconds` for `deferred`. A timeout is not an error."""
     await deferred.addTimeout(seconds, reactor, lambda result, seconds: None)

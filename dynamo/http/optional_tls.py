@@ -18,14 +18,14 @@ from dynamo.http.tls import TlsTransport
 TLS_HANDSHAKE = 0x16
 """First byte of every TLS connection (RFC 8446 §5.1). No HTTP request begins with it."""
 
-_ONLY_TLS_BODY = (
+_TLS_REQUIRED_BODY = (
     b'{"status":401,"code":"not_private",'
     b'"detail":"This port only talks over TLS. Use https:// instead of http://."}'
 )
-ONLY_TLS = (
+TLS_REQUIRED_RESPONSE = (
     b"HTTP/1.1 401 Unauthorized\r\nConnection: close\r\n"
     b"Content-Type: application/problem+json\r\nContent-Length: %d\r\n\r\n%b"
-    % (len(_ONLY_TLS_BODY), _ONLY_TLS_BODY)
+    % (len(_TLS_REQUIRED_BODY), _TLS_REQUIRED_BODY)
 )
 """The response to a plaintext request when TLS is required."""
 
@@ -34,13 +34,13 @@ FIRST_BYTE_TIMEOUT_S = 20.0
 
 
 @attrs.define(eq=False, slots=False)
-class OptionalTls(Factory):
+class OptionalTlsFactory(Factory):
     """Wraps a factory to accept TLS, and also plaintext while `accepts_plaintext()`.
 
     Connections count toward the limit in `connections` even before their first byte.
     """
 
-    inside: IProtocolFactory
+    wrapped_factory: IProtocolFactory
     tls: IOpenSSLContextFactory
     clock: Any
     accepts_plaintext: Callable[[], bool]
@@ -51,24 +51,24 @@ class OptionalTls(Factory):
     def doStart(self) -> None:
         """Also start the wrapped factory, which has its own timers."""
         super().doStart()
-        self.inside.doStart()
+        self.wrapped_factory.doStart()
 
     def doStop(self) -> None:
-        self.inside.doStop()
+        self.wrapped_factory.doStop()
         super().doStop()
 
     def buildProtocol(self, addr: Any) -> Protocol:
-        return _FirstByte(self, addr)
+        return _TlsDetector(self, addr)
 
 
-class _FirstByte(Protocol):
+class _TlsDetector(Protocol):
     """The protocol of a new connection until its first byte arrives. Counts as idle."""
 
     key_id = ""
-    counted = 0
+    charged_bytes = 0
     is_busy = False
 
-    def __init__(self, listener: OptionalTls, addr: Any) -> None:
+    def __init__(self, listener: OptionalTlsFactory, addr: Any) -> None:
         self._listener = listener
         self._addr = addr
         self._timer: Any = None
@@ -82,10 +82,10 @@ class _FirstByte(Protocol):
         transport: Any = self.transport
         is_tls = data[0] == TLS_HANDSHAKE
         if not is_tls and not self._listener.accepts_plaintext():
-            transport.write(ONLY_TLS)
+            transport.write(TLS_REQUIRED_RESPONSE)
             transport.loseConnection()
             return
-        protocol: Any = self._listener.inside.buildProtocol(self._addr)
+        protocol: Any = self._listener.wrapped_factory.buildProtocol(self._addr)
         if is_tls:
             tls = SSL.Connection(self._listener.tls.getContext(), None)
             tls.set_accept_state()
@@ -120,7 +120,7 @@ class _FirstByte(Protocol):
         transport: Any = self.transport
         transport.abortConnection()
 
-    give_up = close_when_done = abort
+    evict = close_when_done = abort
 
     def _stop_waiting(self) -> None:
         self._listener.connections.remove(self)

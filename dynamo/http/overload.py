@@ -36,10 +36,10 @@ RECOVERY_S = 3.0
 
 
 @attrs.define
-class Period:
+class PeriodCounts:
     """Counts of queued requests."""
 
-    began: float
+    started_at: float
     arrived: int = 0
     started: int = 0
     abandoned: int = 0
@@ -52,8 +52,8 @@ class OverloadDetector:
     def __init__(self, backlog_s: float) -> None:
         self._backlog_s = backlog_s
         self._queue_s = QUEUE_S * backlog_s / REQUEST_S
-        self._current = Period(-inf)
-        self._history: deque[Period] = deque(maxlen=PERIODS)
+        self._current = PeriodCounts(-inf)
+        self._history: deque[PeriodCounts] = deque(maxlen=PERIODS)
         self._overloaded_since = 0.0
         self._initial_wait_s = 0.0
         self._overloaded_until = -inf
@@ -73,7 +73,7 @@ class OverloadDetector:
         `is_paced` means that a balancer's handshakes may have stretched a burst, which then looks
         like an overload. Its backlog is accepted for as long as the queue can serve it.
         """
-        if now - self._current.began >= PERIOD_S:
+        if now - self._current.started_at >= PERIOD_S:
             self._end_period(now)
             backlog_s = self._queue_s if is_paced else self._backlog_s
             if now >= self._overloaded_until and self._is_overloaded(now, queue_length, backlog_s):
@@ -94,16 +94,16 @@ class OverloadDetector:
             self._current.started += 1
 
     def _end_period(self, now: float) -> None:
-        if now - self._current.began > RECOVERY_S:  # The load or this process has paused.
+        if now - self._current.started_at > RECOVERY_S:  # The load or this process has paused.
             self._history.clear()
         else:
             self._history.append(self._current)
-        self._current = Period(now)
+        self._current = PeriodCounts(now)
 
     def _is_overloaded(self, now: float, queue_length: int, backlog_s: float) -> bool:
         history = self._history
         if sum(period.arrived > GROWTH * period.started for period in history) < GROWING_PERIODS:
             return False
-        start_rate = sum(period.started for period in history) / (now - history[0].began)
+        start_rate = sum(period.started for period in history) / (now - history[0].started_at)
         abandoned_count = sum(period.abandoned for period in history)
         return queue_length > start_rate * backlog_s or abandoned_count > start_rate * ABANDONED_S

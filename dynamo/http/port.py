@@ -9,9 +9,9 @@ from wsgiref.handlers import format_date_time
 
 import attrs
 
-from dynamo.http.browser_guard import Guard, everybody
+from dynamo.http.browser_guard import Guard, allow_all
 from dynamo.http.connections import Connections
-from dynamo.http.errors import Answer, answer_error
+from dynamo.http.errors import HttpResponse, error_response
 from dynamo.http.fair_queue import FairQueue
 from dynamo.http.forwarded import TrustedProxies
 from dynamo.http.spool import Spool
@@ -21,20 +21,20 @@ from dynamo.timeouts import IDLE_S, SILENCE_S
 
 SERVER = b"dynamo"
 
-NO_BODY = frozenset((204, 304))
+NO_BODY_STATUSES = frozenset((204, 304))
 """Statuses whose responses have no body (RFC 9110 §6.4.1)."""
 
 Observer = Callable[[str, str, int, float, str], None]
 """Called for each response with route, method, status, duration in seconds and operation."""
 
-Waited = Callable[[float, float], None]
+LatencyObserver = Callable[[float, float], None]
 """Called with the current reactor time and the latency when a foreground response begins.
 
 To exclude the client's speed, latency is measured from the end of the request, and requests with
 streamed bodies are skipped.
 """
 
-ErrorFormat = Callable[[BaseException, bytes], Answer]
+ErrorFormat = Callable[[BaseException, bytes], HttpResponse]
 """Builds the response for an unhandled error, given the error and the request path."""
 
 
@@ -72,15 +72,15 @@ class Port:
     pauses: PauseDetector
     """Detects process pauses, to estimate how long a request has waited in its socket."""
 
-    guard: Guard = everybody
+    guard: Guard = allow_all
     trusted_proxies: TrustedProxies = attrs.field(factory=TrustedProxies)
 
-    describe_error: ErrorFormat = answer_error
+    describe_error: ErrorFormat = error_response
     describe_authenticated_error: ErrorFormat | None = None
     """Replaces `describe_error` for a client with a valid credential."""
 
     observe: Observer | None = None
-    foreground: Waited | None = None
+    foreground: LatencyObserver | None = None
 
     running: set[Any] = attrs.field(factory=set)
     """In-flight requests. Several ports may share the set."""
@@ -91,15 +91,15 @@ class Port:
     closing: bool = attrs.field(default=False, init=False)
     """True if each connection is to be closed after its next response."""
 
-    turns: FairQueue = attrs.field(init=False)
+    fair_queue: FairQueue = attrs.field(init=False)
 
     _second: int = attrs.field(default=-1, init=False)
-    _lines: dict[int, bytes] = attrs.field(factory=dict, init=False)
+    _status_lines: dict[int, bytes] = attrs.field(factory=dict, init=False)
     """Cache for `status_line`, cleared every second."""
 
     def __attrs_post_init__(self) -> None:
-        self.turns = FairQueue(self.reactor)
-        self.budget.add_reliever(self.connections.relieve)
+        self.fair_queue = FairQueue(self.reactor)
+        self.budget.add_reclaimer(self.connections.free_memory)
 
     def date(self) -> bytes:
         return format_date_time(self.wall_clock()).encode()
@@ -109,15 +109,15 @@ class Port:
         second = int(self.wall_clock())
         if second != self._second:
             self._second = second
-            self._lines = {}
-        if status not in self._lines:
+            self._status_lines = {}
+        if status not in self._status_lines:
             parts = status, HTTPStatus(status).phrase.encode(), SERVER, self.date()
-            self._lines[status] = b"HTTP/1.1 %d %s\r\nServer: %s\r\nDate: %s\r\n" % parts
-        return self._lines[status]
+            self._status_lines[status] = b"HTTP/1.1 %d %s\r\nServer: %s\r\nDate: %s\r\n" % parts
+        return self._status_lines[status]
 
-    def response_bytes(self, response: Answer, extra_headers: bytes = b"") -> bytes:
+    def serialize_response(self, response: HttpResponse, extra_headers: bytes = b"") -> bytes:
         """Serialize a response without a `Request`. `extra_headers` each end in CRLF."""
         fields = b"".join(b"%s: %s\r\n" % field for field in response.headers)
-        body = b"" if response.status in NO_BODY else response.body
+        body = b"" if response.status in NO_BODY_STATUSES else response.body
         length_header = b"Content-Length: %d\r\n\r\n" % len(body)
         return self.status_line(response.status) + fields + extra_headers + length_header + body

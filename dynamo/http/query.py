@@ -13,7 +13,7 @@ from urllib.parse import unquote_to_bytes
 Parameters = Sequence[tuple[bytes, bytes]]
 """Decoded names and values, in the order in which the client sent them."""
 
-REPEATED_MAX = 64
+CACHED_PARAMETERS_MAX = 64
 """Size of the parameter cache. Presigned URLs share most of their parameters."""
 
 
@@ -23,7 +23,7 @@ def parse_query(query: bytes) -> Parameters:
     return tuple(map(_parse_parameter, filter(None, query.split(b"&"))))
 
 
-@lru_cache(maxsize=REPEATED_MAX)
+@lru_cache(maxsize=CACHED_PARAMETERS_MAX)
 def _parse_parameter(parameter: bytes) -> tuple[bytes, bytes]:
     name, _, value = parameter.partition(b"=")
     if b"%" in parameter or b"+" in parameter:

@@ -1,6 +1,6 @@
 """An HTTP request and its response.
 
-A handler reads `request.body`, and either returns an `Answer` or streams the response:
+A handler reads `request.body`, and either returns an `HttpResponse` or streams the response:
 
     request.begin(200, headers)         # with Content-Length
     async for piece in pieces:
@@ -23,17 +23,17 @@ from twisted.python.failure import Failure
 from twisted.web.http import Request as WebRequest
 from twisted.web.http_headers import Headers
 
-from dynamo.http.errors import Answer, status_of
+from dynamo.http.errors import HttpResponse, error_status
 from dynamo.http.forwarded import PROXY_HEADERS, RequestSource
-from dynamo.http.port import NO_BODY, Port
+from dynamo.http.port import NO_BODY_STATUSES, Port
 from dynamo.http.query import parse_query
-from dynamo.http.request_body import BufferedBody, StreamingBody, incomplete
+from dynamo.http.request_body import BufferedBody, StreamingBody, incomplete_body_error
 from dynamo.http.request_head import RequestHead
 from dynamo.http.response_channel import FRESH_S, ResponseChannel
 from dynamo.http.route_description import UNDESCRIBED, RouteDescription
-from dynamo.runtime.timeline import CLIENT, Timeline, waiting_for
+from dynamo.runtime.timeline import CLIENT, Timeline, track_wait
 
-NOTHING = BufferedBody(b"")
+EMPTY_BODY = BufferedBody(b"")
 SEND_BYTES = 256 * 1024
 """Maximum bytes written between backpressure checks."""
 
@@ -70,7 +70,7 @@ class Deletion(msgspec.Struct):
         if error is None:
             self.status = 200
         elif not isinstance(error, CancelledError):
-            self.status = status_of(error) or 500
+            self.status = error_status(error) or 500
 
 
 class Identity:
@@ -112,7 +112,7 @@ class Request(WebRequest):
     channel: Any
     site: Any
     transport: Any
-    body: BufferedBody | StreamingBody = NOTHING
+    body: BufferedBody | StreamingBody = EMPTY_BODY
     running: Deferred[Any] | None = None
     """The handler's result while the handler runs, so that it can be cancelled."""
 
@@ -136,7 +136,7 @@ class Request(WebRequest):
     timeline: Timeline | None = None
     """The request's latency breakdown, for tracing. None for inter-node requests."""
 
-    more_headers: tuple[tuple[bytes, bytes], ...] = ()
+    extra_headers: tuple[tuple[bytes, bytes], ...] = ()
     """Response headers to send in addition to the handler's."""
 
     foreground: bool = False
@@ -158,7 +158,7 @@ class Request(WebRequest):
         self.path = head.path
         self.uri = head.path + b"?" + head.query if head.query else head.path
         self.clientproto = b"HTTP/1.0" if head.http10 else b"HTTP/1.1"
-        self.started = self.begun = channel.site.reactor.seconds()
+        self.started = self.queued_at = channel.site.reactor.seconds()
 
     @cached_property
     def requestHeaders(self) -> Headers:  # type: ignore[override]
@@ -174,7 +174,7 @@ class Request(WebRequest):
     @property
     def age_s(self) -> float:
         """The time since the request was ready to start, including its wait for admission."""
-        return float(self.site.reactor.seconds() - self.begun)
+        return float(self.site.reactor.seconds() - self.queued_at)
 
     def header(self, name: bytes) -> str | None:
         """Return a request header by its lower-case name, decoded as Latin-1."""
@@ -205,7 +205,7 @@ class Request(WebRequest):
         host = getattr(self.client, "host", "")
         return host.startswith("127.") or host in ("::1", "::ffff:127.0.0.1")
 
-    def has_client_left(self, age_s: float = FRESH_S) -> bool:
+    def check_client_left(self, age_s: float = FRESH_S) -> bool:
         """Return True if the client has disconnected; see `ResponseChannel.has_client_left`.
 
         Handlers call this just before a write, so it also rechecks authorization and may raise
@@ -215,7 +215,7 @@ class Request(WebRequest):
             self.access.confirm()
         return self.is_disconnected or self.channel.has_client_left(age_s)
 
-    def deleting(self, bucket: str, key: str, version_id: str = "") -> Deletion:
+    def record_deletion(self, bucket: str, key: str, version_id: str = "") -> Deletion:
         """Return a context manager that records a file deletion for the audit log."""
         deletion = Deletion(f"{bucket}/{key}", version_id)
         self.deletions = [*self.deletions, deletion]
@@ -223,11 +223,11 @@ class Request(WebRequest):
 
     # Responding.
 
-    def answer(self, response: Answer) -> None:
+    def response(self, response: HttpResponse) -> None:
         """Send a whole response in one write."""
         status = response.status
         body = response.body
-        if status in NO_BODY:
+        if status in NO_BODY_STATUSES:
             data = self.make_head(status, response.headers)
         else:
             length_header = (b"Content-Length", b"%d" % len(body))
@@ -252,7 +252,7 @@ class Request(WebRequest):
         self.channel.expect_acknowledgements(ack_timeout_s)
         self.begin(status, headers)
 
-    def offer(self, piece: bytes) -> bool:
+    def try_send(self, piece: bytes) -> bool:
         """Send body data without waiting. Return False if the connection is blocked or closed."""
         if self.is_disconnected or self.channel.blocked:
             return False
@@ -268,7 +268,7 @@ class Request(WebRequest):
             channel.send(head + piece[offset : offset + SEND_BYTES])  # No copy for a whole piece.
             head = b""
             if channel.blocked:
-                await waiting_for(CLIENT, channel.when_writable())
+                await track_wait(CLIENT, channel.when_writable())
 
     def make_head(self, status: int, headers: list[tuple[bytes, bytes]]) -> bytes:
         """Mark the response as started, and return its headers for the caller to send
@@ -279,9 +279,9 @@ class Request(WebRequest):
         site: Port = self.site
         if self.foreground and type(self.body) is BufferedBody and site.foreground is not None:
             now = site.reactor.seconds()
-            site.foreground(now, now - self.begun)
-        lines = [*map(b": ".join, (*headers, *self.more_headers))]
-        if not self.channel.stays_open():
+            site.foreground(now, now - self.queued_at)
+        lines = [*map(b": ".join, (*headers, *self.extra_headers))]
+        if not self.channel.decide_keep_alive():
             lines.append(b"Connection: close")
         return site.status_line(status) + b"\r\n".join([*lines, b"\r\n"])
 
@@ -311,13 +311,13 @@ class Request(WebRequest):
 
     # Handler completion.
 
-    def answer_result(self, result: object) -> None:
-        """Send a handler's result: an `Answer`, text, bytes, or None if it has already
+    def respond_with_result(self, result: object) -> None:
+        """Send a handler's result: an `HttpResponse`, text, bytes, or None if it has already
         responded."""
         if self.finished or self.is_disconnected:
             return
-        if type(result) is Answer:
-            self.answer(result)
+        if type(result) is HttpResponse:
+            self.response(result)
             return
         data = result.encode() if isinstance(result, str) else result
         if isinstance(data, bytes):
@@ -326,14 +326,14 @@ class Request(WebRequest):
             self.write(data)
         self.finish()
 
-    def answer_error(self, error: BaseException) -> None:
+    def respond_with_error(self, error: BaseException) -> None:
         """Send an error response, or abort the connection if the response has already begun."""
         if self.is_disconnected or self.finished:
             return
         if self.startedWriting:
             self.abort()
         else:
-            self.answer(self.site.describe_error(error, self.path))
+            self.response(self.site.describe_error(error, self.path))
 
     def connectionLost(self, reason: Failure) -> None:
         """Cancel the handler, because the client has disconnected."""
@@ -341,7 +341,7 @@ class Request(WebRequest):
         is_unfinished = self.running is not None
         super().connectionLost(reason)
         if isinstance(self.body, StreamingBody):
-            self.body.fail(incomplete())
+            self.body.fail(incomplete_body_error())
         handler_result, self.running = self.running, None
         if handler_result is not None:
             handler_result.cancel()

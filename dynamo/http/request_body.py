@@ -12,10 +12,10 @@ from typing import Protocol
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, TooLarge
-from dynamo.http.spool import SLOT_BYTES, Slot, Spool
+from dynamo.http.spool import SLOT_BYTES, Spool, SpoolSlot
 from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.memory_budget import MemoryBudget, MemoryLease
-from dynamo.runtime.timeline import CLIENT, waiting_for
+from dynamo.runtime.timeline import CLIENT, track_wait
 
 UNREAD_MAX = 64 * 1024
 """Read-ahead limit: bytes buffered beyond what the handler has requested."""
@@ -23,7 +23,7 @@ SMALL_READ = 2 * UNREAD_MAX
 """Reads larger than this require a lease from the port's memory budget."""
 
 
-class Sender(Protocol):
+class BodySender(Protocol):
     """Flow control for the connection on which a body arrives."""
 
     def pause_sender(self) -> None:
@@ -32,27 +32,27 @@ class Sender(Protocol):
     def resume_sender(self) -> None:
         """Resume reading from the client."""
 
-    def invite_sender(self) -> None:
+    def send_continue(self) -> None:
         """Send "100 Continue" if the client expects it."""
 
-    def expect(self, size: int) -> None:
+    def expect_bytes(self, size: int) -> None:
         """Adapt the socket read size to the number of bytes that the handler is waiting for."""
 
 
 class BufferedBody:
     """A body that has arrived completely."""
 
-    __slots__ = ("_at", "data", "length")
+    __slots__ = ("_offset", "data", "length")
     is_arriving = False
 
     def __init__(self, data: bytes) -> None:
         self.length: int | None = len(data)
         self.data = data
-        self._at = 0
+        self._offset = 0
 
     async def read(self, size: int) -> bytes:
-        start = self._at
-        self._at = stop = start + size
+        start = self._offset
+        self._offset = stop = start + size
         return self.data if start == 0 and stop >= len(self.data) else self.data[start:stop]
 
 
@@ -63,39 +63,39 @@ class StreamingBody:
     """Called after each wait for the client, to check that the request may continue."""
 
     def __init__(
-        self, length: int | None, sender: Sender, budget: MemoryBudget, spool: Spool | None
+        self, length: int | None, sender: BodySender, budget: MemoryBudget, spool: Spool | None
     ) -> None:
         self.length = length
         self._sender = sender
         self._budget = budget
         self._spool = spool
-        self._seen = 0
+        self._checked_bytes = 0
         """Bytes buffered at the last stall check."""
         self._pieces: deque[bytes] = deque()
-        self._held = 0
+        self._buffered_bytes = 0
         self._ended = False
         self._error: BaseException | None = None
         self._paused = False
         self._waiter: Deferred[None] | None = None
-        self._wanted = 0
+        self._requested_bytes = 0
 
     async def read(self, size: int) -> bytes:
         """Return the next `size` bytes, or fewer at the end of the body.
 
         Raise `Overloaded` if memory is exhausted, and `BadRequest` if the client stops sending.
         """
-        if self._held < size and not self._ended and self._error is None:
+        if self._buffered_bytes < size and not self._ended and self._error is None:
             if size > SMALL_READ:
-                await self._arrive_with_lease(size)
+                await self._wait_with_lease(size)
             else:
-                await self._arrive(size)
+                await self._wait_for_bytes(size)
             if self.after_wait is not None:
                 await self.after_wait()
         if self._error is not None:
             raise self._error
-        data = self._take(size)
-        if self._held <= UNREAD_MAX // 2:
-            self._resume()
+        data = self._pop_bytes(size)
+        if self._buffered_bytes <= UNREAD_MAX // 2:
+            self._resume_sender()
         return data
 
     @property
@@ -107,17 +107,17 @@ class StreamingBody:
         """Return True while a reader waits for bytes from the client."""
         return self._waiter is not None
 
-    async def make_room(self, size: int) -> MemoryLease:
+    async def reserve_memory(self, size: int) -> MemoryLease:
         """Wait for a memory lease for up to `size` bytes of this body."""
         return await self._budget.take(min(size, self.length or size))
 
-    async def _arrive_with_lease(self, size: int) -> None:
+    async def _wait_with_lease(self, size: int) -> None:
         """Wait for `size` bytes under a memory lease. Spill to disk and release it during
         stalls."""
         spool = self._spool if size <= SLOT_BYTES else None
-        lease = await self.make_room(size)
+        lease = await self.reserve_memory(size)
         try:
-            while not await self._arrive_or_pause(size, may_pause=spool is not None):
+            while not await self._wait_unless_stalled(size, may_pause=spool is not None):
                 assert spool is not None
                 slot = await self._spill(spool)
                 if slot is None:
@@ -125,74 +125,74 @@ class StreamingBody:
                     continue
                 try:
                     lease.free()
-                    await self._arrive(UNREAD_MAX)
+                    await self._wait_for_bytes(UNREAD_MAX)
                     if self._error is None:
-                        lease = await self.make_room(size)
+                        lease = await self.reserve_memory(size)
                         self._pieces.appendleft(await spool.read(slot))
-                        self._held += slot.size
+                        self._buffered_bytes += slot.size
                 finally:
                     spool.free(slot)
         finally:
             lease.free()
 
-    async def _arrive_or_pause(self, size: int, *, may_pause: bool) -> bool:
+    async def _wait_unless_stalled(self, size: int, *, may_pause: bool) -> bool:
         """Wait for `size` bytes or the end of the body. Return False if the client stalls first."""
         if may_pause:
-            self._watch()
+            self._watch_for_stall()
         try:
-            await self._arrive(size)
+            await self._wait_for_bytes(size)
         finally:
             self._budget.unwatch(self._check_stall)
-        return self._held >= size or self._ended or self._error is not None
+        return self._buffered_bytes >= size or self._ended or self._error is not None
 
-    def _watch(self) -> None:
-        self._seen = self._held
+    def _watch_for_stall(self) -> None:
+        self._checked_bytes = self._buffered_bytes
         self._budget.watch(self._check_stall)
 
     def _check_stall(self) -> bool:
-        if self._held != self._seen:
-            self._watch()
+        if self._buffered_bytes != self._checked_bytes:
+            self._watch_for_stall()
             return False
-        self._wake()
+        self._wake_reader()
         return True
 
-    async def _spill(self, spool: Spool) -> Slot | None:
+    async def _spill(self, spool: Spool) -> SpoolSlot | None:
         """Move the buffered bytes to the spool. Return None if that fails."""
         slot = await spool.put(list(self._pieces))
         if slot is not None:
-            self._take(slot.size)
+            self._pop_bytes(slot.size)
         return slot
 
-    async def _arrive(self, size: int) -> None:
+    async def _wait_for_bytes(self, size: int) -> None:
         """Wait until `size` bytes or the end of the body have arrived."""
-        if self._held >= size or self._ended or self._error is not None:
+        if self._buffered_bytes >= size or self._ended or self._error is not None:
             return
         assert self._waiter is None, "one reader at a time"
-        self._waiter = Deferred(self._forget)
-        self._wanted = size
+        self._waiter = Deferred(self._clear_waiter)
+        self._requested_bytes = size
         waiter = self._waiter
-        self._sender.expect(size - self._held)
-        self._sender.invite_sender()
-        self._resume()
-        await waiting_for(CLIENT, waiter)
+        self._sender.expect_bytes(size - self._buffered_bytes)
+        self._sender.send_continue()
+        self._resume_sender()
+        await track_wait(CLIENT, waiter)
 
     def feed(self, data: bytes) -> None:
         """Buffer received bytes, and pause the connection at the read-ahead limit."""
         if self._ended or self._error is not None:
             return
         self._pieces.append(data)
-        self._held += len(data)
-        if self._waiter is not None and self._held >= self._wanted:
-            self._wake()
+        self._buffered_bytes += len(data)
+        if self._waiter is not None and self._buffered_bytes >= self._requested_bytes:
+            self._wake_reader()
         elif self._waiter is not None:
-            self._sender.expect(self._wanted - self._held)
-        if self._held > max(UNREAD_MAX, self._wanted) and not self._paused:
+            self._sender.expect_bytes(self._requested_bytes - self._buffered_bytes)
+        if self._buffered_bytes > max(UNREAD_MAX, self._requested_bytes) and not self._paused:
             self._paused = True
             self._sender.pause_sender()
 
     def end(self) -> None:
         self._ended = True
-        self._wake()
+        self._wake_reader()
 
     def fail(self, error: BaseException) -> None:
         """Make `read` raise `error`, unless the body is complete."""
@@ -200,14 +200,14 @@ class StreamingBody:
             return
         self._error = error
         self._pieces.clear()
-        self._held = 0
-        self._wake()
+        self._buffered_bytes = 0
+        self._wake_reader()
 
-    def _take(self, size: int) -> bytes:
+    def _pop_bytes(self, size: int) -> bytes:
         """Remove and return up to `size` buffered bytes."""
         pieces = self._pieces
         if pieces and len(pieces[0]) == size:
-            self._held -= size
+            self._buffered_bytes -= size
             return pieces.popleft()
         parts: list[bytes | memoryview] = []
         while size and pieces:
@@ -216,27 +216,27 @@ class StreamingBody:
                 pieces.appendleft(piece[size:])
             parts.append(memoryview(piece)[:size] if len(piece) > size else piece)
             size -= len(parts[-1])
-            self._held -= len(parts[-1])
+            self._buffered_bytes -= len(parts[-1])
         return b"".join(parts)
 
-    def _wake(self) -> None:
+    def _wake_reader(self) -> None:
         waiter = self._waiter
         if waiter is not None:
-            self._forget(waiter)
+            self._clear_waiter(waiter)
             waiter.callback(None)
 
-    def _forget(self, _: Deferred[None]) -> None:
+    def _clear_waiter(self, _: Deferred[None]) -> None:
         self._waiter = None
-        self._wanted = 0
-        self._sender.expect(0)
+        self._requested_bytes = 0
+        self._sender.expect_bytes(0)
 
-    def _resume(self) -> None:
+    def _resume_sender(self) -> None:
         if self._paused:
             self._paused = False
             self._sender.resume_sender()
 
 
-def incomplete() -> BadRequest:
+def incomplete_body_error() -> BadRequest:
     """Return the error for a client that stopped sending before the end of the body."""
     return BadRequest("incomplete_body", "The body ended before all announced bytes had arrived.")
 

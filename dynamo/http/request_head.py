@@ -30,7 +30,7 @@ Virtual-host matching tries every dot, which would take seconds with thousands o
 CACHED_BYTES_MAX = 128
 """Maximum size of a cached head. Longer ones have a digest or a signature, and do not recur."""
 END = b"\r\n\r\n"
-_BEYOND_ASCII = re.compile(rb"[\x80-\xff]")
+_NON_ASCII = re.compile(rb"[\x80-\xff]")
 _CLOSE = re.compile(rb"(?:^|,)\s*close\s*(?:,|$)", re.IGNORECASE)
 _URL = re.compile(rb"[^:/]+://(?P<host>[^/?]*)/?(?P<rest>.*)", re.DOTALL)
 _HOST = re.compile(
@@ -88,22 +88,22 @@ class BadHead(BadRequest):
         super().__init__("bad_request", detail)
 
 
-class _Seen:
+class _HeadCollector:
     """Collects the URL and headers from the parser's callbacks."""
 
-    __slots__ = ("fields", "lines", "target")
+    __slots__ = ("fields", "line_count", "target")
 
     def __init__(self) -> None:
         self.target = b""
         self.fields: dict[bytes, bytes] = {}
-        self.lines = 0
+        self.line_count = 0
 
     def on_url(self, part: bytes) -> None:
         self.target += part
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        self.lines += 1
-        if self.lines > FIELDS_MAX:
+        self.line_count += 1
+        if self.line_count > FIELDS_MAX:
             raise BadRequest(
                 "headers_too_large", f"The request has more than {FIELDS_MAX} header lines.", 431
             )
@@ -118,12 +118,12 @@ def parse(block: bytes) -> RequestHead:
 
     Raise `BadHead`, or another `BadRequest` if there are too many headers.
     """
-    collector = _Seen()
+    collector = _HeadCollector()
     parser = HttpRequestParser(collector)
     if not block.isascii():
         request_line, separator, header_lines = block.partition(b"\r\n")
-        block = _escaped(request_line) + separator + header_lines
-    _feed(parser, block + END)
+        block = _escape_non_ascii(request_line) + separator + header_lines
+    _feed_parser(parser, block + END)
     target = collector.target
     fields = collector.fields
     version = parser.get_http_version()
@@ -185,12 +185,12 @@ def _has_host_syntax(value: bytes) -> bool:
     return _HOST.fullmatch(value) is not None
 
 
-class Partial:
+class PartialHead:
     """Incomplete request headers, validated incrementally so that the cost stays linear."""
 
     def __init__(self) -> None:
         self.data = bytearray()
-        self._parser = HttpRequestParser(_Seen())
+        self._parser = HttpRequestParser(_HeadCollector())
         self._in_target = True
 
     def feed(self, piece: bytes) -> bool:
@@ -208,23 +208,23 @@ class Partial:
         if self._in_target:
             line, separator, rest = piece.partition(b"\r")
             self._in_target = not separator
-            piece = _escaped(line) + separator + rest
-        _feed(self._parser, piece)
+            piece = _escape_non_ascii(line) + separator + rest
+        _feed_parser(self._parser, piece)
         return False
 
 
-def target(block: bytes) -> bytes:
+def guess_path(block: bytes) -> bytes:
     """Extract the path from a malformed request if possible, or return "/"."""
     words = block.partition(b"\r\n")[0].split(b" ")
     return words[1] if len(words) > 1 and words[1].startswith(b"/") else b"/"
 
 
-def _escaped(line: bytes) -> bytes:
+def _escape_non_ascii(line: bytes) -> bytes:
     """Percent-encode non-ASCII bytes in a request line. Clients send them; llhttp rejects them."""
-    return _BEYOND_ASCII.sub(lambda byte: b"%%%02X" % byte[0][0], line)
+    return _NON_ASCII.sub(lambda byte: b"%%%02X" % byte[0][0], line)
 
 
-def _feed(parser: HttpRequestParser, data: bytes) -> None:
+def _feed_parser(parser: HttpRequestParser, data: bytes) -> None:
     try:
         parser.feed_data(data)
     except HttpParserUpgrade:

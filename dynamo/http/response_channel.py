@@ -19,7 +19,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from dynamo.http.port import Port
-from dynamo.http.tls import TlsTransport, tcp_below
+from dynamo.http.tls import TlsTransport, unwrap_tls
 from dynamo.runtime.direct_write import DirectWriter
 
 TRANSFER_BYTES = 1024 * 1024
@@ -84,19 +84,19 @@ class ResponseChannel(Protocol):
         self.blocked = False
         self.unsent = 0
         """Bytes of the last write that did not fit into the socket buffer."""
-        self._unblocked: Deferred[None] | None = None
+        self._write_waiter: Deferred[None] | None = None
         self._tcp: Connection | None = None
         """The underlying TCP connection. None in tests without a socket."""
         self._writer: DirectWriter | None = None
         """Writes to the TCP connection. None with TLS."""
-        self.silent_at = 0.0
+        self.earliest_sent_at = 0.0
         """The earliest time at which the current request can have been sent."""
         self._is_first_byte_sent = False
 
     def connectionMade(self) -> None:
-        self.silent_at = self.site.pauses.oldest_arrival()
+        self.earliest_sent_at = self.site.pauses.oldest_arrival()
         transport: Any = self.transport
-        tcp = tcp_below(transport)
+        tcp = unwrap_tls(transport)
         if isinstance(tcp, Connection):
             self._tcp = tcp
             tcp.setTcpNoDelay(True)
@@ -138,7 +138,7 @@ class ResponseChannel(Protocol):
 
     def send(self, data: bytes) -> None:
         # After a pause of this process, the next request may have waited as long as the pause took.
-        self.silent_at = self.site.pauses.oldest_arrival()
+        self.earliest_sent_at = self.site.pauses.oldest_arrival()
         if self._is_first_byte_sent and data:
             self._is_first_byte_sent = False
             data = data[1:]
@@ -158,9 +158,9 @@ class ResponseChannel(Protocol):
         A close and a half-close look alike, but only a closed socket responds to data with a reset.
         """
         if self._tcp is not None and not self._is_first_byte_sent:
-            earliest_sent_at = self.silent_at
+            earliest_sent_at = self.earliest_sent_at
             self.send(b"H")
-            self.silent_at = earliest_sent_at
+            self.earliest_sent_at = earliest_sent_at
             self._is_first_byte_sent = True
 
     def is_reset(self) -> bool:
@@ -179,7 +179,7 @@ class ResponseChannel(Protocol):
             timeout_ms = int(seconds * 1000)
             self._tcp.socket.setsockopt(socket.IPPROTO_TCP, option, timeout_ms)
 
-    def stays_open(self) -> bool:
+    def decide_keep_alive(self) -> bool:
         """Return True if another request may follow on this connection."""
         return self.persistent
 
@@ -214,13 +214,13 @@ class ResponseChannel(Protocol):
             with suppress(OSError):
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
 
-    def takes_direct_writes(self) -> bool:
+    def can_write_directly(self) -> bool:
         """Return True if the caller may bypass this channel and write directly to the socket."""
         return self._writer is not None and self._writer.is_drained and not self._is_first_byte_sent
 
     def find_socket(self) -> Any:
         """Return the socket, or None in tests without one."""
-        get_handle = getattr(tcp_below(self.transport), "getHandle", None)
+        get_handle = getattr(unwrap_tls(self.transport), "getHandle", None)
         return None if get_handle is None else get_handle()
 
     def has_client_left(self, age_s: float = FRESH_S) -> bool:
@@ -229,7 +229,7 @@ class ResponseChannel(Protocol):
         After a process or network stall, the socket may hold both the request and the FIN. The
         reactor delivers the request first, so peek at the socket. A half-close also counts.
         """
-        if self.site.reactor.seconds() - self.silent_at < age_s:
+        if self.site.reactor.seconds() - self.earliest_sent_at < age_s:
             return False
         sock = self.find_socket()
         if sock is None:
@@ -258,33 +258,33 @@ class ResponseChannel(Protocol):
 
     def when_writable(self) -> Deferred[None]:
         """Return a Deferred that fires when writing may resume, or is cancelled on disconnect."""
-        if self._unblocked is None:
-            self._unblocked = Deferred(self._forget)
-        return self._unblocked
+        if self._write_waiter is None:
+            self._write_waiter = Deferred(self._clear_write_waiter)
+        return self._write_waiter
 
     def pauseProducing(self) -> None:
         self.blocked = True
-        self.blocked_changed()
+        self.on_blocked_changed()
 
     def resumeProducing(self) -> None:
         self.blocked = False
         self.unsent = 0
-        self.blocked_changed()
-        waiter, self._unblocked = self._unblocked, None
+        self.on_blocked_changed()
+        waiter, self._write_waiter = self._write_waiter, None
         if waiter is not None:
             waiter.callback(None)
 
     def stopProducing(self) -> None:
         """Do nothing, because `connectionLost` follows."""
 
-    def blocked_changed(self) -> None:
+    def on_blocked_changed(self) -> None:
         """Hook for subclasses, called when `blocked` changes."""
 
-    def release(self) -> None:
+    def cancel_write_waiter(self) -> None:
         """Cancel any pending `when_writable` after a disconnect."""
-        waiter, self._unblocked = self._unblocked, None
+        waiter, self._write_waiter = self._write_waiter, None
         if waiter is not None:
             waiter.cancel()
 
-    def _forget(self, _: Deferred[None]) -> None:
-        self._unblocked = None
+    def _clear_write_waiter(self, _: Deferred[None]) -> None:
+        self._write_waiter = None

@@ -31,4 +31,4 @@ def add_outcome_header(request: Request, error: BaseException) -> None:
     is_rejected = request.method in SAFE_METHODS or (
         isinstance(error, DynamoError) and error.is_rejection and not may_be_resent(request)
     )
-    request.more_headers += ((b"X-Dynamo-Outcome", b"rejected" if is_rejected else b"unknown"),)
+    request.extra_headers += ((b"X-Dynamo-Outcome", b"rejected" if is_rejected else b"unknown"),)

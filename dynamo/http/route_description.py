@@ -35,33 +35,33 @@ Tag = Literal[
     "Node",
 ]
 
-Named = Mapping[str, Any]
-"""Maps parameter or header names to their types, usually annotated with `about`."""
+ParameterTypes = Mapping[str, Any]
+"""Maps parameter or header names to their types, usually annotated with `documented`."""
 
 Body = type | Mapping[str, Any]
 """The type of a JSON body, or the types of a body by media type."""
 
 _ATTRIBUTE = "operation"
-_NONE: Named = MappingProxyType({})
+_NO_PARAMETERS: ParameterTypes = MappingProxyType({})
 
 
-def about(annotation: Any, description: str, **constraints: Any) -> Any:
+def documented(annotation: Any, description: str, **constraints: Any) -> Any:
     """Annotate a type with a description and `msgspec.Meta` constraints, such as `ge=1`."""
     return Annotated[annotation, Meta(description=description, **constraints)]
 
 
 @attrs.frozen
-class Returned:
-    """A documented response. `text` defaults to the docstring of the body type."""
+class ResponseSpec:
+    """A documented response. `description` defaults to the docstring of the body type."""
 
     body: Body | None = None
-    text: str = ""
-    headers: Named = _NONE
+    description: str = ""
+    headers: ParameterTypes = _NO_PARAMETERS
 
 
-def _as_returned(responses: Mapping[int, type | Returned]) -> dict[int, Returned]:
+def _to_response_specs(responses: Mapping[int, type | ResponseSpec]) -> dict[int, ResponseSpec]:
     return {
-        status: spec if isinstance(spec, Returned) else Returned(spec)
+        status: spec if isinstance(spec, ResponseSpec) else ResponseSpec(spec)
         for status, spec in responses.items()
     }
 
@@ -75,21 +75,21 @@ class RouteDescription:
     needs: str = "admin"
     """The required permission (`dynamo.http.gate`)."""
 
-    answers: Mapping[int, Returned] = attrs.field(converter=_as_returned, kw_only=True)
+    responses: Mapping[int, ResponseSpec] = attrs.field(converter=_to_response_specs, kw_only=True)
     """Responses by status. A bare type means a JSON body of that type."""
 
-    path: Named = _NONE
+    path: ParameterTypes = _NO_PARAMETERS
     """The variables of the route other than `bucket` and `key`."""
 
-    query: Named = _NONE
-    headers: Named = _NONE
+    query: ParameterTypes = _NO_PARAMETERS
+    headers: ParameterTypes = _NO_PARAMETERS
     body: Body | None = None
 
     errors: Sequence[type[DynamoError] | DynamoError] = ()
     """Route-specific errors. A bucket in the path implies `NoSuchBucket`. For a class without a
     fixed code, pass an instance."""
 
-    error_headers: Mapping[int, Named] = MappingProxyType({})
+    error_headers: Mapping[int, ParameterTypes] = MappingProxyType({})
 
     has_head: bool = False
     """True to document HEAD as a separate operation."""
@@ -105,7 +105,7 @@ class RouteDescription:
 
 
 describe = RouteDescription
-UNDESCRIBED = describe("Node", answers={200: Returned()})
+UNDESCRIBED = describe("Node", responses={200: ResponseSpec()})
 
 
 def description_of(endpoint: Callable[..., Any]) -> RouteDescription:

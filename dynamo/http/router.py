@@ -16,23 +16,23 @@ from twisted.python.failure import Failure
 from werkzeug.exceptions import HTTPException, NotFound
 from werkzeug.routing import Map, MapAdapter
 
-from dynamo.errors import ClientLeft, DynamoError, rejecting
+from dynamo.errors import ClientLeft, DynamoError, marking_rejections
 from dynamo.http import error_handlers
 from dynamo.http.admission_queue import AdmissionQueue, reject_overloaded
 from dynamo.http.gate import Gate
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
 from dynamo.http.route_description import UNDESCRIBED, RouteDescription, description_of
-from dynamo.http.routes import ApiRoutes, Rest
+from dynamo.http.routes import ApiRoutes, RestOfPathConverter
 from dynamo.runtime import timeline
 
-OLD_S = 2.0
+STALE_WRITE_S = 2.0
 """Write requests older than this are dropped if the client has disconnected. The margin allows for
 clients that half-close immediately. Routes that store files use a stricter limit."""
 
 PEER_ROUTES = "/peer/"
 
-ALWAYS = frozenset(
+HEALTH_PATHS = frozenset(
     (b"/healthz", b"/readyz", b"/metrics", b"/v1/problems", b"/peer/hello", b"/peer/state")
 ) | {
     b"/minio/health/" + check + slash
@@ -41,13 +41,13 @@ ALWAYS = frozenset(
 }
 """Health and monitoring paths, served even when the node is out of memory or connections."""
 
-_FIRST_CONTACT = frozenset(("/", "/v1", "/v1/access", "/v1/codes", "/status/"))
+_PROBE_ROUTES = frozenset(("/", "/v1", "/v1/access", "/v1/codes", "/status/"))
 """Routes with which commands probe a node, check a login or show the status."""
 
-Handlers = Iterator[Callable[[Request, Failure], Any]]
+ErrorHandlers = Iterator[Callable[[Request, Failure], Any]]
 """The error handlers that remain to be tried."""
 
-Match = tuple[ApiRoutes, str, Mapping[str, Any], str, RouteDescription]
+RouteMatch = tuple[ApiRoutes, str, Mapping[str, Any], str, RouteDescription]
 """The app, the endpoint, the variables, the rule and the description of a route."""
 
 
@@ -69,23 +69,23 @@ class Router:
         self._gate = gate
         self._apps = apps
         self._routes = _join_routes(tuple([app.url_map for app in apps]))
-        self._fixed: dict[tuple[bytes, bytes], Match] = {}
+        self._static_matches: dict[tuple[bytes, bytes], RouteMatch] = {}
         """Cached matches by method and path, for routes without variables."""
 
     def serve(self, request: Request) -> None:
         """Start, queue or refuse a request. The body may still be arriving."""
         site = request.site
-        request.begun = site.reactor.seconds()
+        request.queued_at = site.reactor.seconds()
         if (request.channel.guest or site.budget.is_full) and not self._is_exempt(request):
             _reject_over_limit(request)
         elif self._queue is not None and self._queue.is_needed and not self._is_urgent(request):
-            self._queue.add(request, self._start)
+            self._queue.add(request, self._dispatch)
         else:
-            self._start(request)
+            self._dispatch(request)
 
     def _is_exempt(self, request: Request) -> bool:
         """Return True if a request is served even without free memory or connections."""
-        if request.path in ALWAYS:
+        if request.path in HEALTH_PATHS:
             return True
         # Event streams could occupy the few connections that are kept for health checks.
         return not (request.channel.guest or request.body.is_arriving) and self._is_urgent(request)
@@ -93,30 +93,32 @@ class Router:
     def _is_urgent(self, request: Request) -> bool:
         """Return True for health checks and commands, which must work during an overload."""
         path = request.path
-        if path in ALWAYS:
+        if path in HEALTH_PATHS:
             return True
         is_candidate = path == b"/" or path.startswith((b"/v1", b"/status"))
         if not is_candidate or path.startswith(b"/v1/buckets/"):
             return False  # Avoid matching the common requests twice.
         try:
-            *_, route, description = self._match(request)
+            *_, route, description = self._match_route(request)
         except HTTPException:
             return False
         if description is UNDESCRIBED:
             return False
-        return route in _FIRST_CONTACT or description.needs in ("admin", "metrics")
+        return route in _PROBE_ROUTES or description.needs in ("admin", "metrics")
 
-    def _start(self, request: Request) -> None:
+    def _dispatch(self, request: Request) -> None:
         """Authorize a request, run its handler and send the result."""
         site = request.site
         app: ApiRoutes | None = None
         result: Any
         if not site.for_peers:
-            request.timeline = timeline.Timeline(site.reactor.seconds, request.begun)
+            request.timeline = timeline.Timeline(site.reactor.seconds, request.queued_at)
         context_token = timeline.current.set(request.timeline)
         try:
             site.guard(request.head)
-            route_match = self._fixed.get((request.method, request.path)) or self._match(request)
+            route_match = self._static_matches.get(
+                (request.method, request.path)
+            ) or self._match_route(request)
             app, endpoint, arguments, request.route, request.description = route_match
             authorization = self._admit(request, arguments)
             execute: Callable[..., Any] = app.execute_endpoint
@@ -124,13 +126,13 @@ class Router:
                 result = execute(endpoint, request, **arguments)
             else:
                 run_handler = partial(execute, endpoint, request, **arguments)
-                result = Deferred.fromCoroutine(_run_after(authorization, run_handler))
+                result = Deferred.fromCoroutine(_run_when_authorized(authorization, run_handler))
         except Exception:
             result = Failure()
         timeline.current.reset(context_token)
-        _answer(result, request, _handlers_of(app))
+        _respond(result, request, _iter_error_handlers(app))
 
-    def _match(self, request: Request) -> Match:
+    def _match_route(self, request: Request) -> RouteMatch:
         """Return the route of a request. Raise Werkzeug's `NotFound` or `MethodNotAllowed`."""
         # `request_head` has escaped all bytes that are not ASCII.
         method = request.method.decode("ascii")
@@ -143,13 +145,13 @@ class Router:
         app = self._apps[index]
         route_match = app, endpoint, arguments, rule.rule, description_of(app.endpoints[endpoint])
         if not arguments and rule.rule == path and rule.methods is not None:
-            self._fixed[request.method, request.path] = route_match
+            self._static_matches[request.method, request.path] = route_match
         return route_match
 
     def _admit(self, request: Request, arguments: Mapping[str, Any]) -> Awaitable[None] | None:
         """Reject stale writes, then return the result of `Gate.check`."""
         is_change = request.method not in SAFE_METHODS and not request.route.startswith(PEER_ROUTES)
-        if is_change and request.has_client_left(OLD_S):
+        if is_change and request.check_client_left(STALE_WRITE_S):
             # The request may have waited in the socket during a process pause, while the client
             # made newer writes through another node. Peer requests are safe to apply late.
             raise ClientLeft
@@ -160,33 +162,35 @@ class Router:
             raise
 
 
-async def _run_after(authorization: Awaitable[None], run_handler: Callable[[], Any]) -> Any:
+async def _run_when_authorized(
+    authorization: Awaitable[None], run_handler: Callable[[], Any]
+) -> Any:
     """Run a handler after asynchronous authorization."""
-    with rejecting():
+    with marking_rejections():
         await authorization
     result = run_handler()
     return await result if isinstance(result, Deferred) else result
 
 
-def _handlers_of(app: ApiRoutes | None) -> Handlers:
+def _iter_error_handlers(app: ApiRoutes | None) -> ErrorHandlers:
     """Yield the error handlers of a route's app, and then those that all apps share."""
     if app is not None:
         yield from app.bound_error_handlers()
     yield from error_handlers.app.bound_error_handlers()
 
 
-def _answer(result: Any, request: Request, handlers: Handlers) -> None:
+def _respond(result: Any, request: Request, handlers: ErrorHandlers) -> None:
     """Send a handler's result once available. Pass a `Failure` to the next error handler."""
     if isinstance(result, Deferred):
         request.running = result
         request.site.running.add(request)
-        result.addBoth(_answer, request, handlers)
+        result.addBoth(_respond, request, handlers)
         return
     request.running = None
     request.site.running.discard(request)
     try:
         if not isinstance(result, Failure):
-            request.answer_result(result)
+            request.respond_with_result(result)
             return
         if request.is_disconnected:
             return
@@ -198,7 +202,7 @@ def _answer(result: Any, request: Request, handlers: Handlers) -> None:
         result = handler(request, result)
     except Exception:
         result = Failure()
-    _answer(result, request, handlers)
+    _respond(result, request, handlers)
 
 
 def _reject_over_limit(request: Request) -> None:
@@ -220,7 +224,7 @@ def _join_routes(maps: tuple[Map, ...]) -> MapAdapter:
         strict_slashes=False,
         merge_slashes=False,
         redirect_defaults=False,
-        converters={"rest": Rest},
+        converters={"rest": RestOfPathConverter},
     )
     for index, routes in enumerate(maps):
         for rule in routes.iter_rules():

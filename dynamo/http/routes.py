@@ -13,7 +13,7 @@ from werkzeug.routing import BaseConverter
 Handler = TypeVar("Handler", bound=Callable[..., Any])
 
 
-class Rest(BaseConverter):
+class RestOfPathConverter(BaseConverter):
     """The `<rest:name>` converter: matches the possibly empty remainder of the path."""
 
     regex = "(?s:.*)"
@@ -29,7 +29,7 @@ class ApiRoutes(Klein):
 
     def __init__(self) -> None:
         super().__init__()
-        self.url_map.converters["rest"] = Rest
+        self.url_map.converters["rest"] = RestOfPathConverter
         self.error_handlers: list[tuple[tuple[type[Exception], ...], Any]] = []
 
     def __get__(self, instance: Any, owner: object) -> ApiRoutes:

@@ -24,7 +24,7 @@ class SharedPage:
 
     def __init__(self, clock: Any, render: Callable[[], Iterable[bytes]]) -> None:
         self._clock = clock
-        self._pieces = render
+        self._render = render
         self._waiters: list[Deferred[bytes]] = []
         self._busy = False
         self._cooldown_until = 0.0
@@ -44,7 +44,7 @@ class SharedPage:
             self._clock.callLater(cooldown_s, self._begin)
             return
         waiters, self._waiters = self._waiters, []
-        self._render_slice(iter(self._pieces()), [], waiters, 0.0)
+        self._render_slice(iter(self._render()), [], waiters, 0.0)
 
     @timed
     def _render_slice(

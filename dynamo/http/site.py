@@ -14,14 +14,14 @@ from dynamo.http.channel import Audit, Channel
 from dynamo.http.connections import Connections
 from dynamo.http.gate import Gate
 from dynamo.http.ignored_options import IgnoredOptions
-from dynamo.http.port import ErrorFormat, Observer, Port, Waited
+from dynamo.http.port import ErrorFormat, LatencyObserver, Observer, Port
 from dynamo.http.request import Request
 from dynamo.http.router import Router
 from dynamo.http.routes import ApiRoutes
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.pause_detector import PauseDetector
 
-__all__ = ["ApiRoutes", "Audit", "ErrorFormat", "Observer", "Site", "Waited", "site"]
+__all__ = ["ApiRoutes", "Audit", "ErrorFormat", "LatencyObserver", "Observer", "Site", "site"]
 
 
 @attrs.define(kw_only=True, eq=False, slots=False)
@@ -32,7 +32,7 @@ class Site(Port, ServerFactory):
     ignored: IgnoredOptions
     audit: Audit | None = None
 
-    front: Callable[[Request], None] | None = None
+    interceptor: Callable[[Request], None] | None = None
     """Intercepts requests before the router, for example to forward them to another process."""
 
     noisy = False
@@ -41,8 +41,8 @@ class Site(Port, ServerFactory):
         return Channel(self, self._serve, self.audit)
 
     def _serve(self, request: Request) -> None:
-        # `front` may be set after a connection was accepted.
-        (self.front or self.router.serve)(request)
+        # `interceptor` may be set after a connection was accepted.
+        (self.interceptor or self.router.serve)(request)
 
     def finish(self) -> Deferred[None]:
         """Close each connection after the response to its current request.

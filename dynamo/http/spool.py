@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import Overloaded
 from dynamo.runtime.byte_source import LARGE_READ
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.worker_threads import Executor
 
 T = TypeVar("T")
 
@@ -34,14 +34,14 @@ KEY_BYTES = 32
 
 
 @attrs.define(eq=False)
-class Slot:
+class SpoolSlot:
     """The region of the spool file that holds one upload's data."""
 
     number: int
     key: bytes
     size: int = 0
     digest: bytes = b""
-    users: int = 1
+    ref_count: int = 1
     """Reference count: the upload, plus any I/O in flight."""
 
 
@@ -51,7 +51,7 @@ class Spool:
     def __init__(
         self,
         folder: Path,
-        in_thread: Run,
+        in_thread: Executor,
         random_bytes: Callable[[int], bytes],
         spare_bytes: int = 0,
     ) -> None:
@@ -59,21 +59,23 @@ class Spool:
         self._in_thread = in_thread
         self._random_bytes = random_bytes
         self._file: IO[bytes] | None = None
-        self._spare = spare_bytes
+        self._spare_bytes = spare_bytes
         # Allocate low offsets first, because some file systems lack sparse files.
-        self._free = list(reversed(range(SLOTS_MAX)))
+        self._free_slots = list(reversed(range(SLOTS_MAX)))
 
-    async def put(self, pieces: Sequence[bytes]) -> Slot | None:
+    async def put(self, pieces: Sequence[bytes]) -> SpoolSlot | None:
         """Write to a new slot, which the caller must `free`. Return None if full or on I/O
         errors."""
         assert sum(map(len, pieces)) <= SLOT_BYTES
-        if not self._free:
+        if not self._free_slots:
             return None
-        slot = Slot(self._free.pop(), self._random_bytes(KEY_BYTES))
+        slot = SpoolSlot(self._free_slots.pop(), self._random_bytes(KEY_BYTES))
         try:
             if self._file is None:
                 await self._open()
-            await self._run(slot, lambda file: _write(file, slot, pieces, self._spare))
+            await self._run_in_thread(
+                slot, lambda file: _write_slot(file, slot, pieces, self._spare_bytes)
+            )
         except BaseException as error:
             self.free(slot)
             if isinstance(error, OSError):
@@ -88,24 +90,24 @@ class Spool:
         else:  # Another upload opened the file concurrently.
             self._in_thread(file.close).addErrback(lambda _: None)
 
-    async def read(self, slot: Slot) -> bytes:
+    async def read(self, slot: SpoolSlot) -> bytes:
         """Read a slot. Raise `Overloaded` if its data is unreadable or corrupt."""
-        data = await self._run(slot, lambda file: _read(file, slot))
+        data = await self._run_in_thread(slot, lambda file: _read_slot(file, slot))
         if data is None:
             raise Overloaded("memory for bodies")
         return data
 
-    def free(self, slot: Slot) -> None:
+    def free(self, slot: SpoolSlot) -> None:
         """Release a slot. The file is deleted when no slot is in use."""
-        slot.users -= 1
-        if slot.users:
+        slot.ref_count -= 1
+        if slot.ref_count:
             return
-        self._free.append(slot.number)
-        if len(self._free) == SLOTS_MAX and self._file is not None:
+        self._free_slots.append(slot.number)
+        if len(self._free_slots) == SLOTS_MAX and self._file is not None:
             file, self._file = self._file, None
             self._in_thread(file.close).addErrback(lambda _: None)
 
-    def _run(self, slot: Slot, call: Callable[[int], T]) -> Deferred[T]:
+    def _run_in_thread(self, slot: SpoolSlot, call: Callable[[int], T]) -> Deferred[T]:
         """Run `call(fd)` in a thread, holding the slot until it returns, even if cancelled.
 
         Otherwise a late write could overwrite another upload's data.
@@ -118,30 +120,30 @@ class Spool:
             self.free(slot)
             result.callback(outcome)
 
-        slot.users += 1
+        slot.ref_count += 1
         self._in_thread(lambda: call(fd)).addBoth(finish)
         return result
 
 
-def _crypt(slot: Slot, data: bytes) -> bytes:
+def _apply_cipher(slot: SpoolSlot, data: bytes) -> bytes:
     """Encrypt or decrypt with AES in counter mode. A key is used once, so it needs no nonce."""
     return Cipher(algorithms.AES(slot.key), modes.CTR(bytes(16))).encryptor().update(data)
 
 
-def _write(fd: int, slot: Slot, pieces: Sequence[bytes], spare_bytes: int) -> None:
+def _write_slot(fd: int, slot: SpoolSlot, pieces: Sequence[bytes], spare_bytes: int) -> None:
     disk = os.fstatvfs(fd)
     if disk.f_bavail * disk.f_frsize < spare_bytes + SLOT_BYTES:
         raise OSError("The disk is nearly full.")
-    data = _crypt(slot, b"".join(pieces))
+    data = _apply_cipher(slot, b"".join(pieces))
     slot.size = len(data)
     slot.digest = blake3(data).digest()
     if os.pwrite(fd, data, slot.number * SLOT_BYTES) < len(data):
         raise OSError("The disk is full.")
 
 
-def _read(fd: int, slot: Slot) -> bytes | None:
+def _read_slot(fd: int, slot: SpoolSlot) -> bytes | None:
     try:
         data = os.pread(fd, slot.size, slot.number * SLOT_BYTES)
     except OSError:
         return None
-    return _crypt(slot, data) if blake3(data).digest() == slot.digest else None
+    return _apply_cipher(slot, data) if blake3(data).digest() == slot.digest else None

@@ -132,7 +132,7 @@ class TlsTransport(Protocol):
         has_close_notify = is_plain_record = False
         try:
             if self._is_established and _is_one_record(data):
-                is_plain_record = self._decrypt_one(data, records)
+                is_plain_record = self._decrypt_record(data, records)
             elif len(data) <= STEP_BYTES:
                 self._decrypt(data, records)
             else:
@@ -170,7 +170,7 @@ class TlsTransport(Protocol):
         protocol.readConnectionLost()
         self._flush()
 
-    def _decrypt_one(self, data: bytes, records: list[bytes]) -> bool:
+    def _decrypt_record(self, data: bytes, records: list[bytes]) -> bool:
         """Decrypt a single record into `records`. Return False if it was a TLS control message.
 
         This fast path for small requests avoids two `WantReadError`s, which each cost more than
@@ -337,6 +337,6 @@ def _is_one_record(data: bytes) -> bool:
     return 0 < size < 1 << 16 and data.startswith(_DATA_HEAD + size.to_bytes(2))
 
 
-def tcp_below(transport: Any) -> Any:
+def unwrap_tls(transport: Any) -> Any:
     """Return the underlying TCP transport, unwrapping TLS if present."""
     return transport.transport if isinstance(transport, TlsTransport) else transport

@@ -14,7 +14,7 @@ import msgspec
 from dynamo.kernel.hosts import host_of
 from dynamo.text.phrases import format_count, format_time
 
-TOGETHER_S = 60.0
+DEDUPLICATION_S = 60.0
 """Window in which identical events from one host's processes are deduplicated."""
 
 
@@ -43,7 +43,7 @@ class Notice(msgspec.Struct, frozen=True):
     """Host-level text that clients see instead of `text` if hosts run several processes."""
 
 
-Tell = Callable[[Notice], object]
+Notify = Callable[[Notice], object]
 
 
 def discard_notice(notice: Notice) -> None:

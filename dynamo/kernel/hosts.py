@@ -56,7 +56,7 @@ def hosts_of(members: Iterable[str]) -> list[str]:
     return list(dict.fromkeys(map(host_of, members)))
 
 
-def by_host(members: Iterable[str]) -> dict[str, tuple[str, ...]]:
+def members_by_host(members: Iterable[str]) -> dict[str, tuple[str, ...]]:
     """Return the members of each host. Hosts are sorted by name, and their members by index."""
     host_members: dict[str, list[str]] = {}
     for member in members:

@@ -111,7 +111,7 @@ class Replica(Protocol):
         """Send one operation to the node and return its reply.
 
         Errors of the operation are raised, never returned as an `ErrorReply`. If the node itself
-        fails, the Deferred fails with `PeerUnreachable` or `PeerBroke`.
+        fails, the Deferred fails with `PeerUnreachable` or `PeerProtocolError`.
         """
 
     def read_chunk(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
@@ -135,14 +135,14 @@ class Replica(Protocol):
 class Peer(Replica, Protocol):
     """A node at a known address. Its name may be unknown until it has answered `hello`."""
 
-    async def hello(self, timeout: float, *, asker: str = "") -> NodeInfo:
-        """Fetch the node's `NodeInfo`. Raises `PeerUnreachable` or `PeerBroke`.
+    async def hello(self, timeout: float, *, requester: str = "") -> NodeInfo:
+        """Fetch the node's `NodeInfo`. Raises `PeerUnreachable` or `PeerProtocolError`.
 
-        If `asker` is given, per-member fields cover only that member, which keeps the response
+        If `requester` is given, per-member fields cover only that member, which keeps the response
         small.
         """
 
-    def give_up(self) -> None:
+    def fail_pending(self) -> None:
         """Fail all pending requests to this node, because it is down."""
 
     async def exchange_state(self, state: bytes, timeout: float) -> bytes:
@@ -208,16 +208,16 @@ class ClusterView(Protocol):
     def joined(self) -> bool:
         """Return True if this node has joined its cluster and may serve requests."""
 
-    def why_not_joined(self) -> str:
+    def not_joined_reason(self) -> str:
         """Return a human-readable reason why this node cannot serve yet."""
 
     def is_healthy(self, name: str) -> bool:
         """Return True if the failure detector considers the member healthy."""
 
-    def is_doubtful(self, name: str) -> bool:
+    def is_suspected(self, name: str) -> bool:
         """Return True if the member is suspected: it is still queried, but not relied on."""
 
-    def may_answer(self, name: str) -> bool:
+    def may_respond(self, name: str) -> bool:
         """Return True if the member is suspected, or may have recovered unnoticed by gossip."""
 
     def replica(self, name: str) -> Replica:
@@ -235,10 +235,10 @@ class ClusterView(Protocol):
     def may_be_stale(self) -> bool:
         """Return True if this node's cluster metadata may be stale after a pause or a partition."""
 
-    def may_lack_writes(self) -> bool:
+    def may_have_missed_writes(self) -> bool:
         """Return True if this node is stale, or was paused for long enough to miss a write."""
 
-    def patience_s(self) -> float:
+    def silence_grace_s(self) -> float:
         """Return for how long a live member may be silent because the whole cluster is busy."""
 
     def may_be_read_early(self) -> bool:
@@ -251,7 +251,7 @@ class ClusterView(Protocol):
         Members that do not respond within a second are skipped, so this is not enough to authorize.
         """
 
-    def may_lack_metadata(self) -> bool:
+    def may_have_missed_metadata(self) -> bool:
         """Return True if `require_metadata` must precede a decision by the bucket table."""
 
     async def require_metadata(self, *, needs_tcp: bool = False) -> None:
@@ -264,7 +264,7 @@ class ClusterView(Protocol):
     def report_request(self, name: str, ok: bool) -> None:
         """Tell the failure detector whether a request to a member succeeded."""
 
-    def remind(self, name: str) -> Deferred[None]:
+    def send_reminder(self, name: str) -> Deferred[None]:
         """Notify a member that it missed a bucket change and must catch up before serving.
 
         The Deferred fires within a second, or longer with gossip timings for slow networks.
@@ -283,14 +283,14 @@ class LocalMember(ClusterView, Protocol):
     def record_origin(self, origin: MessageOrigin) -> None:
         """Record the commit number and layout version in the header of a peer's message."""
 
-    def why_refused(self, origin: MessageOrigin | None, *, has_records: bool) -> str:
+    def refusal_reason(self, origin: MessageOrigin | None, *, has_records: bool) -> str:
         """Return why a batch comes from another cluster, or one side is outdated, or ""."""
 
     def speaks_tls(self, name: str) -> bool:
         """Return True if a member accepts TLS. `name` is empty for a seed not yet identified."""
 
-    def answer_hello(self, requester: str) -> NodeInfo:
+    def handle_hello(self, requester: str) -> NodeInfo:
         """Return this node's `NodeInfo`, and record that a peer has reached the TCP port."""
 
-    def answer_exchange(self, body: bytes) -> bytes:
+    def handle_exchange(self, body: bytes) -> bytes:
         """Merge a peer's membership list and return this node's. Raises `BadDatagram`."""

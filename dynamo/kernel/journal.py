@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from dynamo.kernel.events import TOGETHER_S, Notice, NoticeReport
+from dynamo.kernel.events import DEDUPLICATION_S, Notice, NoticeReport
 from dynamo.log import make_logger
 
 REPORTS_MAX = 10
@@ -28,13 +28,13 @@ class Journal:
     def __init__(self, wall_clock: Callable[[], float]) -> None:
         self._wall_clock = wall_clock
         self._reports: deque[NoticeReport] = deque(maxlen=REPORTS_MAX)
-        self._reported = 0
+        self._report_count = 0
         self.watchers: list[Callable[[NoticeReport], None]] = []
         """Callbacks for every event that is not log-only."""
         self.has_processes = False
         """True if a host of the cluster has several processes."""
 
-    def tell(self, notice: Notice) -> None:
+    def publish(self, notice: Notice) -> None:
         """Log an event and, unless it is log-only or a duplicate, publish it."""
         cause = f" ({notice.cause})" if notice.cause else ""
         _LEVELS[notice.level]("{text}{cause}", text=notice.text, cause=cause)
@@ -43,13 +43,13 @@ class Journal:
         now = self._wall_clock()
         summary = notice.summary if self.has_processes else ""
         if any(
-            old_report.text == summary and now - old_report.at < TOGETHER_S
+            old_report.text == summary and now - old_report.at < DEDUPLICATION_S
             for old_report in self._reports
         ):
             return
-        self._reported += notice.own
+        self._report_count += notice.own
         message = summary or notice.text
-        report = NoticeReport(self._reported, now, notice.kind, notice.node, message)
+        report = NoticeReport(self._report_count, now, notice.kind, notice.node, message)
         if notice.own:
             self._reports.append(report)
         for watcher in self.watchers:

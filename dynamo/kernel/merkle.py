@@ -74,7 +74,7 @@ class TreeShape:
         stop = None if end > MASK else end.to_bytes(8, "big")
         return start.to_bytes(8, "big"), stop
 
-    def empty(self) -> array[int]:
+    def empty_leaves(self) -> array[int]:
         """Return the leaves of a partition without keys."""
         return array("Q", bytes(8 * self.leaves))
 
@@ -107,7 +107,7 @@ class TreeShape:
         """Return the concatenated hashes of these Merkle tree nodes."""
         return b"".join([self.hash(leaves, level, node) for node in nodes])
 
-    def differing(
+    def differing_nodes(
         self, leaves: array[int], level: int, nodes: Sequence[int], peer_hashes: bytes
     ) -> list[int]:
         """Return the nodes whose hashes differ from `peer_hashes`, which a peer got from `hashes`.

@@ -28,11 +28,11 @@ from prometheus_client.utils import floatToGoString
 
 from dynamo.kernel.wire.traffic import RequestCounts, TrafficMeter, TrafficReport
 
-SECONDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+LATENCY_BOUNDS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """Bucket bounds of the latency histograms."""
-KINDS = ("chunk", "record", "hint")
+CORRUPTION_KINDS = ("chunk", "record", "hint")
 """Values of the `kind` label of the corruption counter."""
-BATCHES = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024)
+BATCH_BOUNDS = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024)
 """Bucket bounds of the histogram of group commit sizes."""
 FILE_ROUTES = (
     "/v1/buckets",
@@ -45,7 +45,7 @@ FILE_ROUTES = (
 )
 """Route prefixes that count as client data traffic. `/<rest:path>` is the S3 route."""
 
-_FIRST = itemgetter(0)
+_LABELS_OF = itemgetter(0)
 
 
 @attrs.frozen
@@ -83,26 +83,26 @@ class Metrics:
         self._corrupt = Counter(
             "dynamo_corrupt", "Corrupt replicas found", ("kind",), registry=self._registry
         )
-        for kind in KINDS:
+        for kind in CORRUPTION_KINDS:
             self._corrupt.labels(kind)
         self._commits = Counter("dynamo_commits", "Group commits", registry=self._registry)
-        self._batch = Histogram(
+        self._batch_sizes = Histogram(
             "dynamo_commit_batch_size",
             "Writes in one group commit",
-            buckets=BATCHES,
+            buckets=BATCH_BOUNDS,
             registry=self._registry,
         )
         self._requests: dict[tuple[str, str, str, int], int] = {}
-        self._seconds: dict[tuple[str, str, str], _ResponseTimes] = {}
+        self._response_times: dict[tuple[str, str, str], _ResponseTimes] = {}
         self._outcomes: dict[tuple[str, str], int] = {}
-        self._traffic = TrafficMeter(SECONDS)
-        self._registry.register(_FunctionCollector(self._counted))
+        self._traffic = TrafficMeter(LATENCY_BOUNDS_S)
+        self._registry.register(_FunctionCollector(self._collect_counters))
 
     def add_gauges(self, readings: Readings) -> None:
         """Register a function that returns gauges at scrape time."""
-        self._registry.register(_FunctionCollector(lambda: map(_family, readings())))
+        self._registry.register(_FunctionCollector(lambda: map(_make_family, readings())))
 
-    def request_answered(
+    def record_response(
         self, route: str, method: str, status: int, seconds: float, operation: str = ""
     ) -> None:
         """Count a response. `seconds` is measured from the end of the request headers.
@@ -111,10 +111,10 @@ class Metrics:
         """
         label_values = (route, method, operation, status)
         self._requests[label_values] = self._requests.get(label_values, 0) + 1
-        histogram = self._seconds.get((route, method, operation))
+        histogram = self._response_times.get((route, method, operation))
         if histogram is None:
-            histogram = self._seconds[route, method, operation] = _ResponseTimes()
-        histogram.counts[bisect_left(SECONDS, seconds)] += 1
+            histogram = self._response_times[route, method, operation] = _ResponseTimes()
+        histogram.counts[bisect_left(LATENCY_BOUNDS_S, seconds)] += 1
         histogram.sum += seconds
 
     def traffic(self, now: float) -> TrafficReport:
@@ -130,10 +130,10 @@ class Metrics:
                 failures += count if status >= 500 else 0
         histograms = [
             times.counts
-            for (route, _, _), times in self._seconds.items()
+            for (route, _, _), times in self._response_times.items()
             if route.startswith(FILE_ROUTES)
         ]
-        zeros = [0] * (len(SECONDS) + 1)
+        zeros = [0] * (len(LATENCY_BOUNDS_S) + 1)
         histogram = tuple(map(sum, zip(zeros, *histograms, strict=True)))
         return RequestCounts(requests, failures, histogram)
 
@@ -148,7 +148,7 @@ class Metrics:
             self._repairs.inc()
 
     def corruption_found(self, kind: str) -> None:
-        """Count corrupt data found on this node's disk. `kind` is one of `KINDS`."""
+        """Count corrupt data found on this node's disk. `kind` is one of `CORRUPTION_KINDS`."""
         self._corrupt.labels(kind).inc()
 
     def items_verified(self, count: int) -> None:
@@ -158,21 +158,21 @@ class Metrics:
     def commit_ended(self, jobs: int) -> None:
         """Count a group commit that wrote `jobs` writes to disk."""
         self._commits.inc()
-        self._batch.observe(jobs)
+        self._batch_sizes.observe(jobs)
 
     def text(self) -> bytes:
         """Return all metrics in Prometheus' text format."""
-        return b"".join(self.pieces())
+        return b"".join(self.iter_text())
 
-    def pieces(self) -> Iterable[bytes]:
+    def iter_text(self) -> Iterable[bytes]:
         """Yield the text metric by metric, so that the reactor can do other work in between."""
         for metric in self._registry.collect():
             yield generate_latest(_FunctionCollector(partial(list, [metric])))
 
-    def _counted(self) -> Iterable[Metric]:
+    def _collect_counters(self) -> Iterable[Metric]:
         """Convert the dictionary-based counters to Prometheus metric families."""
         counts = self._requests.items()
-        histograms = self._seconds.items()
+        histograms = self._response_times.items()
         yield from _request_metrics(
             "dynamo",
             ("route", "method"),
@@ -197,9 +197,9 @@ class Metrics:
 
 @attrs.define
 class _ResponseTimes:
-    """A latency histogram with the bounds `SECONDS`."""
+    """A latency histogram with the bounds `LATENCY_BOUNDS_S`."""
 
-    counts: list[int] = attrs.field(factory=lambda: [0] * (len(SECONDS) + 1))
+    counts: list[int] = attrs.field(factory=lambda: [0] * (len(LATENCY_BOUNDS_S) + 1))
     sum: float = 0.0
 
 
@@ -216,7 +216,7 @@ def _request_metrics(
     counter = CounterMetricFamily(
         f"{prefix}_requests", "Requests answered", labels=(*labels, "status")
     )
-    for label_values, count_group in groupby(sorted(counts), _FIRST):
+    for label_values, count_group in groupby(sorted(counts), _LABELS_OF):
         counter.add_metric(label_values, sum(count for _, count in count_group))
     yield counter
     latencies = HistogramMetricFamily(
@@ -224,8 +224,8 @@ def _request_metrics(
         "Latency from the end of the request headers to the end of the response",
         labels=labels,
     )
-    bounds = [floatToGoString(bound) for bound in (*SECONDS, inf)]
-    for label_values, histogram_group in groupby(sorted(histograms, key=_FIRST), _FIRST):
+    bounds = [floatToGoString(bound) for bound in (*LATENCY_BOUNDS_S, inf)]
+    for label_values, histogram_group in groupby(sorted(histograms, key=_LABELS_OF), _LABELS_OF):
         parts = [histogram for _, histogram in histogram_group]
         totals = map(sum, zip(*(part.counts for part in parts), strict=True))
         buckets = list(zip(bounds, accumulate(totals), strict=True))
@@ -243,7 +243,7 @@ class _FunctionCollector(Collector):
         return self._collect_metrics()
 
 
-def _family(gauge: Gauge) -> Metric:
+def _make_family(gauge: Gauge) -> Metric:
     family_type = CounterMetricFamily if gauge.counter else GaugeMetricFamily
     description = gauge.name.replace("_", " ")
     family = family_type(f"dynamo_{gauge.name}", description, labels=list(gauge.labels))

@@ -33,7 +33,7 @@ Shared = Annotated[_T, "shared"]
 Critical = Annotated[_T, "critical"]
 """Marks a shared setting whose differences weaken security or fail requests."""
 
-TARGET_S = 0.05
+TARGET_LATENCY_S = 0.05
 """Default p99 client latency above which background work is throttled."""
 
 
@@ -67,10 +67,10 @@ class Address(NamedTuple):
             raise ValueError(text)
         if match[1] is not None:
             return cls(str(ipaddress.IPv6Address(match[1])), int(match[3]))
-        return cls(_host(match[2]), int(match[3]))
+        return cls(_parse_host(match[2]), int(match[3]))
 
 
-def _host(text: str) -> str:
+def _parse_host(text: str) -> str:
     if re.fullmatch(r"[0-9.]+", text):
         return str(ipaddress.IPv4Address(text))
     if not re.fullmatch(r"(?i)(?!-)[a-z0-9_-]+(\.[a-z0-9_-]+)*\.?", text):
@@ -306,7 +306,7 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     shutdown_grace: Shared[Seconds] = 10.0
     """Time that running requests have to finish when the node is stopped."""
 
-    background_latency: Local[Seconds] = TARGET_S
+    background_latency: Local[Seconds] = TARGET_LATENCY_S
     """p99 client latency above which background work is throttled."""
 
     memory_bytes: Local[Bytes] = 256 * 1024**2

@@ -17,7 +17,7 @@ from typing import Any
 
 from dynamo.config import Config
 from dynamo.config.cores import find_limited_groups
-from dynamo.config.first_start import Preparation, mark_undecided_access, prepare
+from dynamo.config.first_start import Preparation, mark_undecided_access, prepare_secrets
 from dynamo.config.verbatim import record_verbatim
 from dynamo.features.multicore.directory_marker import is_missed_by_others
 from dynamo.http.spool import Spool
@@ -31,7 +31,7 @@ from dynamo.runtime.cpu_times import read_cpu_times
 from dynamo.runtime.folder import DiskFolder
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.process_limits import OPEN_FILES, raise_open_files
-from dynamo.runtime.worker_threads import Run, run_here
+from dynamo.runtime.worker_threads import Executor, run_inline
 
 __all__ = ["Node", "makeNode", "open_data_directory", "raise_open_files"]
 
@@ -43,7 +43,7 @@ def makeNode(
     rng: random.Random,
     wall_clock: Callable[[], float],
     open_disk: OpenDisk | None = None,
-    aside: Run = run_here,
+    aside: Executor = run_inline,
     open_files: int = OPEN_FILES,
     preparation: Preparation | None = None,
     pauses: PauseDetector | None = None,
@@ -55,7 +55,7 @@ def makeNode(
     slow computations, preferably in a thread. `open_files` is the file descriptor limit. `pauses`
     detects process pauses. A supervised process gets `preparation` and `disks` from its host.
     """
-    preparation = preparation or prepare(config, os.urandom)
+    preparation = preparation or prepare_secrets(config, os.urandom)
     open_disk = open_disk or partial(open_data_directory, preparation.config, reactor)
     env = Environment(
         reactor=reactor,
@@ -87,4 +87,4 @@ def open_data_directory(
         record_verbatim(config.node.data_dir, config.verbatim)
         mark_undecided_access(config)
     is_missed = is_missed_by_others(config, host.host_directory if host else None)
-    return open_directory(config, reactor, on_damage, is_missed=is_missed)
+    return open_directory(config, reactor, on_damage, has_only_replicas=is_missed)

@@ -8,15 +8,15 @@ from typing import Any
 
 from dynamo.config import Address, Config
 from dynamo.config.client_certificates import issue_chain
-from dynamo.features.s3.error_responses import describe_error, describe_error_elsewhere
-from dynamo.features.secret_rotation.member import OwnSecrets
+from dynamo.features.s3.error_responses import describe_api_port_error, describe_error
+from dynamo.features.secret_rotation.member import MemberSecrets
 from dynamo.features.website.hosts import SiteHosts
-from dynamo.http.browser_guard import Guard, guard_clients, guard_s3
+from dynamo.http.browser_guard import Guard, make_rest_guard, make_s3_guard
 from dynamo.http.certificates import FileCertificate, IssuedCertificate, load_for_clients
 from dynamo.http.client_ports import ClientPorts
 from dynamo.http.forwarded import TrustedProxies
-from dynamo.http.gate import Gate, NoAdminRoutes
-from dynamo.http.optional_tls import OptionalTls
+from dynamo.http.gate import Gate, NoAdminGate
+from dynamo.http.optional_tls import OptionalTlsFactory
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import Site
 from dynamo.kernel.assembly.environment import Environment
@@ -38,17 +38,17 @@ def build_client_ports(
     make_site = kernel.limits.serve_clients
     reactor = kernel.env.reactor
     listen = settings.listen
-    (api_guard, s3_guard) = _guards(kernel)
+    (api_guard, s3_guard) = _build_guards(kernel)
     sites: list[tuple[Address, Site]] = []
     node = settings.node.host
-    describe_api_error = partial(describe_error_elsewhere, node=node if gate is None else "")
+    describe_api_error = partial(describe_api_port_error, node=node if gate is None else "")
     gate = gate or inherited_access
     if listen.admin is not None:
         sites.append((listen.admin, make_site(apps, api_guard, gate, describe_api_error)))
-        gate = NoAdminRoutes(gate)
+        gate = NoAdminGate(gate)
     sites.append((listen.api, make_site(apps, api_guard, gate, describe_api_error)))
     for _, site in sites:
-        site.describe_authenticated_error = partial(describe_error_elsewhere, node=node)
+        site.describe_authenticated_error = partial(describe_api_port_error, node=node)
     if listen.s3 is not None and s3 is not None:
         sites.append((listen.s3, make_site([s3], s3_guard, inherited_access, describe_error)))
     for _, site in sites:
@@ -60,12 +60,14 @@ def build_client_ports(
         # Plain HTTP is allowed for local clients, such as health checks, and when access control is
         # off. Other plain requests get an HTTP error.
         accepts_plaintext = settings.tls.cert is None or not settings.tls.required
-        return OptionalTls(site, certificate, reactor, lambda: accepts_plaintext, site.connections)
+        return OptionalTlsFactory(
+            site, certificate, reactor, lambda: accepts_plaintext, site.connections
+        )
 
     return ClientPorts(reactor, sites, make_factory)
 
 
-def _guards(kernel: Kernel) -> tuple[Guard, Guard]:
+def _build_guards(kernel: Kernel) -> tuple[Guard, Guard]:
     """Return the guards that reject cross-site requests on the API and S3 ports."""
     settings = kernel.settings
     listen = settings.listen
@@ -74,8 +76,8 @@ def _guards(kernel: Kernel) -> tuple[Guard, Guard]:
     api_ports = {f":{port.port}" for port in (listen.api, listen.admin, advertise.api) if port}
     s3_ports = {f":{port.port}" for port in (listen.s3, advertise.s3) if port}
     websites = site_hosts(kernel)
-    return guard_clients(names, s3_ports - api_ports), guard_s3(
-        names, api_ports - s3_ports, websites.is_visit
+    return make_rest_guard(names, s3_ports - api_ports), make_s3_guard(
+        names, api_ports - s3_ports, websites.is_custom_domain
     )
 
 
@@ -86,7 +88,7 @@ def site_hosts(kernel: Kernel) -> SiteHosts:
 
 
 def client_certificate(
-    config: Config, secrets: OwnSecrets, env: Environment
+    config: Config, secrets: MemberSecrets, env: Environment
 ) -> FileCertificate | IssuedCertificate | None:
     """Return the node's client-facing certificate, or None without TLS.
 

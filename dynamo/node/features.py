@@ -1,6 +1,6 @@
 """Wires all features into the kernel.
 
-`build_seams` returns the extension points that the kernel needs during construction. `Features`
+`build_extensions` returns the extension points that the kernel needs during construction. `Features`
 then adds services, peer message handlers, background tasks and routes. Peer messages are listed in
 `messages.py`, and S3 operations in `s3_port.py`.
 """
@@ -24,11 +24,11 @@ from dynamo.features.audit.messages import AuditSearch
 from dynamo.features.backup.api import BackupApi
 from dynamo.features.backup.catalog import ClusterCatalog
 from dynamo.features.backup.monitoring import LastBackupApi, backup_readings
-from dynamo.features.bootstrap.service import Bootstrap
+from dynamo.features.bootstrap.service import Bootstrapper
 from dynamo.features.bucket_settings.api import SettingsApi
 from dynamo.features.bucket_settings.quotas import BucketFull, Quotas
 from dynamo.features.conditional_writes.acceptor import Acceptor
-from dynamo.features.conditional_writes.stale_proposals import StaleProposals
+from dynamo.features.conditional_writes.stale_proposals import StaleProposalResolver
 from dynamo.features.conditional_writes.take_over import ProposalTakeOver
 from dynamo.features.conditional_writes.writer import ConditionalWriter
 from dynamo.features.console.api import ConsoleApi
@@ -47,29 +47,29 @@ from dynamo.features.feed.api import ChangesApi
 from dynamo.features.feed.messages import FeedWake
 from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.rules.subscriptions import has_feed_consumers
-from dynamo.features.feed.service import FeedParts
+from dynamo.features.feed.service import FeedComponents
 from dynamo.features.first_release.responder import FirstReleaseRequests
 from dynamo.features.first_release.service import FirstRelease
 from dynamo.features.identity.service import IdentityService
-from dynamo.features.lifecycle.task import Lifecycle
+from dynamo.features.lifecycle.task import LifecycleTask
 from dynamo.features.mirrors.api import MirrorsApi
 from dynamo.features.mirrors.remotes_api import RemotesApi
 from dynamo.features.mirrors.service import Mirrors
-from dynamo.features.mirrors.tombstones import CopiedDeletes
-from dynamo.features.multicore.processes import OwnProcesses
+from dynamo.features.mirrors.tombstones import MirrorTombstonePolicy
+from dynamo.features.multicore.processes import LocalProcesses
 from dynamo.features.object_lock.buckets import BucketLocked, BucketLocks
 from dynamo.features.rebuild.api import RebuildApi
 from dynamo.features.rebuild.service import AutomaticRebuild
 from dynamo.features.restore.api import RestoreApi
 from dynamo.features.rollback.api import RollbackApi
 from dynamo.features.rollback.messages import ObstaclesRead
-from dynamo.features.rollback.service import LocalObstacles
+from dynamo.features.rollback.service import ObstacleFinder
 from dynamo.features.scrub.api import ScrubApi
 from dynamo.features.scrub.messages import ScrubSlice
-from dynamo.features.scrub.service import answer_slice
+from dynamo.features.scrub.service import handle_slice
 from dynamo.features.secret_rotation.api import SecretApi
-from dynamo.features.secret_rotation.member import OwnSecrets
-from dynamo.features.secret_rotation.service import SecretChanges
+from dynamo.features.secret_rotation.member import MemberSecrets
+from dynamo.features.secret_rotation.service import SecretRotator
 from dynamo.features.shared_settings.api import SharedSettingsApi
 from dynamo.features.shared_settings.service import SettingsAgreement
 from dynamo.features.tags.api import FileTagsApi
@@ -93,24 +93,24 @@ from dynamo.kernel.hosts import host_of
 from dynamo.node.messages import PEER_MESSAGES
 from dynamo.node.observers import RequestObservers
 from dynamo.ops.problems.self_check import ProblemSource, SelfCheck
-from dynamo.rest.openapi.document import BUCKET_DELETES, FILE_WRITES, MoreErrors
+from dynamo.rest.openapi.document import BUCKET_DELETES, FILE_WRITES, ExtraErrors
 
-MORE_ERRORS: MoreErrors = {BucketFull: FILE_WRITES, BucketLocked: BUCKET_DELETES}
+EXTRA_ERRORS: ExtraErrors = {BucketFull: FILE_WRITES, BucketLocked: BUCKET_DELETES}
 """The errors that features raise in the routes of the REST API, for `/openapi.json`."""
 
 
-def build_seams(config: Config, env: Environment) -> ExtensionPoints:
+def build_extensions(config: Config, env: Environment) -> ExtensionPoints:
     """Implement the kernel's extension points with the features. May raise `ConfigError`."""
     return ExtensionPoints(
         audit=RequestObservers(config, env),
         messages=PEER_MESSAGES,
         older_members=FirstRelease,
         has_feed_consumers=has_feed_consumers,
-        coordinator=partial(_build_coordinator_seams, config, env),
+        coordinator=partial(_build_coordinator_extensions, config, env),
     )
 
 
-def _build_coordinator_seams(
+def _build_coordinator_extensions(
     config: Config, env: Environment, replicas: Replicas
 ) -> CoordinatorExtensions:
     sealing_keys = SealingKeys(replicas.buckets, config.cluster.listed_secrets, env.random_bytes)
@@ -140,7 +140,7 @@ class Features:
         self.audit = _add_observers(kernel).audit
         day_s = config.lifecycle.day_seconds
         kernel.background.add(
-            Lifecycle(kernel.coordinator, kernel.storage.records, day_s, self.audit)
+            LifecycleTask(kernel.coordinator, kernel.storage.records, day_s, self.audit)
         )
         self.feed = _add_feed(kernel, config)
         self.changes = self.feed.reader
@@ -162,15 +162,15 @@ class Features:
         self.identity = IdentityService(self.access, http_clients)
         self.salvage = DiskSalvage(kernel, self.erasure_coding.rebalance)
         kernel.replica.local.handlers.update(self.salvage.handlers())
-        self.bootstrap = Bootstrap(
+        self.bootstrap = Bootstrapper(
             config.bootstrap, self.access.keys, coordinator, kernel.env.reactor
         )
-        self.secret = SecretChanges(
-            kernel, OwnSecrets(kernel, preparation, sealing_keys), sealing_keys
+        self.secret = SecretRotator(
+            kernel, MemberSecrets(kernel, preparation, sealing_keys), sealing_keys
         )
         kernel.replica.local.handlers.update(self.secret.handlers())
-        obstacles = LocalObstacles(kernel, preparation, self.access.keys.table)
-        kernel.replica.local.handlers[ObstaclesRead] = obstacles.answer
+        obstacles = ObstacleFinder(kernel, preparation, self.access.keys.table)
+        kernel.replica.local.handlers[ObstaclesRead] = obstacles.handle_read
         self.settings = SettingsAgreement(kernel, preparation, self.access)
         self.aside = _add_aside(kernel)
         self.rebuild = AutomaticRebuild(kernel, self.erasure_coding.forecasts, self.audit)
@@ -237,7 +237,7 @@ class Features:
             self.encryption.sealing,
             self.changes,
             config.cluster.name,
-            self.access.asks_for_keys,
+            self.access.requires_keys,
         )
         yield BackupApi(catalog).app
         yield LastBackupApi(coordinator).app
@@ -263,7 +263,7 @@ class Features:
         yield SecretApi(self.secret, config.cluster.name).app
         yield ConsoleApi(host_of(view.name), config.cluster.name).app
 
-    def s3(self, self_check: SelfCheck) -> ApiRoutes:
+    def build_s3_app(self, self_check: SelfCheck) -> ApiRoutes:
         """Return the web application of the S3 port."""
         from dynamo.node.s3_port import build_s3  # Slow to import.
 
@@ -291,7 +291,7 @@ def _add_observers(kernel: Kernel) -> RequestObservers:
 
 
 def _add_scrub(kernel: Kernel, erasure_coding: ErasureCoding) -> None:
-    kernel.replica.local.handlers[ScrubSlice] = partial(answer_slice, kernel, erasure_coding)
+    kernel.replica.local.handlers[ScrubSlice] = partial(handle_slice, kernel, erasure_coding)
 
 
 def _add_aside(kernel: Kernel) -> AsideService:
@@ -300,18 +300,18 @@ def _add_aside(kernel: Kernel) -> AsideService:
     return service
 
 
-def _add_processes(kernel: Kernel) -> OwnProcesses:
-    processes = OwnProcesses(kernel.cluster.view, kernel.cluster.identity, kernel.env.reactor)
+def _add_processes(kernel: Kernel) -> LocalProcesses:
+    processes = LocalProcesses(kernel.cluster.view, kernel.cluster.identity, kernel.env.reactor)
     kernel.replica.local.handlers.update(processes.handlers())
     return processes
 
 
-def _add_feed(kernel: Kernel, config: Config) -> FeedParts:
-    feed = FeedParts(kernel, config.events.keep_seconds)
+def _add_feed(kernel: Kernel, config: Config) -> FeedComponents:
+    feed = FeedComponents(kernel, config.events.keep_seconds)
     handlers = feed.responder.handlers() | {FeedWake: feed.reader.waiters.wake}
     kernel.replica.local.handlers.update(handlers)
     kernel.storage.records.hooks.append(feed.responder)
-    kernel.background.add(feed.trimming, tombstone_keepers=[feed.trimming])
+    kernel.background.add(feed.trimmer, tombstone_keepers=[feed.trimmer])
     return feed
 
 
@@ -324,7 +324,7 @@ def _add_conditions(kernel: Kernel) -> Acceptor:
     acceptor = Acceptor(storage.records, cluster.view, kernel.replica.read_dependencies)
     kernel.replica.local.handlers.update(acceptor.handlers())
     kernel.background.add(
-        StaleProposals(acceptor, writer, storage.node_state, env.rng),
+        StaleProposalResolver(acceptor, writer, storage.node_state, env.rng),
         moved_state=[ProposalTakeOver(cluster.view, acceptor, env.reactor, cluster.agreed_clock)],
     )
     return acceptor
@@ -347,6 +347,6 @@ def _add_deliveries(
         coordinator, feed, http_clients, (webhooks, mirrors), events.keep_seconds
     )
     kernel.replica.local.handlers.update(service.handlers())
-    kernel.background.add(tombstone_keepers=[CopiedDeletes(kernel.storage.buckets)])
+    kernel.background.add(tombstone_keepers=[MirrorTombstonePolicy(kernel.storage.buckets)])
     kernel.env.metrics.add_gauges(partial(delivery_readings, service))
     return mirrors, service

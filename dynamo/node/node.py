@@ -13,20 +13,20 @@ from twisted.internet.error import CannotListenError
 
 from dynamo.config.first_start import Preparation
 from dynamo.errors import DynamoError
-from dynamo.http.listening import within
+from dynamo.http.listening import wait_at_most
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.storage.disk.files import remedy
+from dynamo.kernel.storage.disk.files import suggest_remedy
 from dynamo.log import make_logger
 from dynamo.node.client_ports import build_client_ports, client_certificate
-from dynamo.node.features import MORE_ERRORS, Features, build_seams
-from dynamo.node.ops import Ops
-from dynamo.ops.startup_log import greet, warn_of_suspicious_values
+from dynamo.node.features import EXTRA_ERRORS, Features, build_extensions
+from dynamo.node.ops import NodeMonitoring
+from dynamo.ops.startup_log import log_startup, warn_of_suspicious_values
 from dynamo.rest.apps import rest_apps
 from dynamo.rest.openapi.api import OpenApi
 
-AUDIT_S = 2.0
+AUDIT_FLUSH_S = 2.0
 """The timeout for flushing the audit log at shutdown."""
 
 log = make_logger()
@@ -39,7 +39,7 @@ class Node(Service):
         self._preparation = preparation
         self._env = env
         self.config = preparation.config
-        self._seams = build_seams(self.config, env)
+        self._extensions = build_extensions(self.config, env)
         self.is_damaged = False
         """True if the store was found corrupt, so shutdown must not be delayed."""
         self.on_left: Callable[[], object] = lambda: None
@@ -68,29 +68,29 @@ class Node(Service):
             reason = str(error)
             if isinstance(error, OSError) and error.filename:
                 reason = f"{error.filename} cannot be used ({error.strerror}). "
-                reason += f"{remedy(error.errno).capitalize()}."
+                reason += f"{suggest_remedy(error.errno).capitalize()}."
             raise DynamoError(reason) from None
         if self.config.node.process == 0:  # Only the primary process logs this.
-            greet(self.config, asks_for_keys=self.features.access.asks_for_keys)
+            log_startup(self.config, requires_keys=self.features.access.requires_keys)
         self.features.start()
         self.self_check.start()
 
     def build(self, make_cluster: Callable[..., ClusterParts] = ClusterParts) -> None:
         """Build the kernel and the features. Nothing runs yet."""
-        self.kernel = Kernel(self.config, self._env, self._seams, make_cluster)
+        self.kernel = Kernel(self.config, self._env, self._extensions, make_cluster)
         self.features = Features(self.kernel, self._preparation)
-        self.kernel.cluster.view.left.addCallback(lambda _: self.on_left())
+        self.kernel.cluster.view.left_ring.addCallback(lambda _: self.on_left())
 
     def _build_servers(self) -> None:
         kernel = self.kernel
         features = self.features
         env = self._env
-        certificate = client_certificate(self.config, features.secret.own, env)
-        self._ops = Ops(kernel, self.config, features, certificate)
+        certificate = client_certificate(self.config, features.secret.local_secrets, env)
+        self._ops = NodeMonitoring(kernel, self.config, features, certificate)
         self.self_check = self._ops.self_check
         apps = (*rest_apps(kernel.coordinator), *features.routes(), *self._ops.routes())
-        apps = (*apps, OpenApi(apps, env.in_thread, features.access.security, MORE_ERRORS).app)
-        s3 = None if self.config.listen.s3 is None else features.s3(self.self_check)
+        apps = (*apps, OpenApi(apps, env.in_thread, features.access.security, EXTRA_ERRORS).app)
+        s3 = None if self.config.listen.s3 is None else features.build_s3_app(self.self_check)
         self.client_ports = build_client_ports(
             kernel,
             certificate,
@@ -125,7 +125,7 @@ class Node(Service):
         self._ops.streams.stop()
         await self.features.stop()
         await self.client_ports.finish(self.config.limits.shutdown_grace)
-        await within(self.features.audit.flush(), AUDIT_S, self._env.reactor)
+        await wait_at_most(self.features.audit.flush(), AUDIT_FLUSH_S, self._env.reactor)
         self.self_check.stop()
 
     async def _stop(self) -> None:

@@ -25,16 +25,16 @@ from dynamo.ops.events.cluster_notices import ClusterNotices
 from dynamo.ops.events.cluster_watch import ClusterWatch
 from dynamo.ops.events.event_streams import EventStreams
 from dynamo.ops.events.events_api import EventsApi
-from dynamo.ops.gauges import readings
+from dynamo.ops.gauges import kernel_gauges
 from dynamo.ops.problems.api import ProblemsApi
-from dynamo.ops.problems.examiner import Examiner
+from dynamo.ops.problems.examiner import HealthExaminer
 from dynamo.ops.problems.identity_problems import IdentityProblems
 from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.ops.redundancy.api import RedundancyApi
 from dynamo.ops.redundancy.watch import RedundancyWatch
 
 
-class Ops:
+class NodeMonitoring:
     """A node's self-check, event streams and metrics. `certificate` is the client-facing one."""
 
     def __init__(
@@ -46,16 +46,18 @@ class Ops:
     ) -> None:
         self._kernel = kernel
         self._config = config
-        self._asks_for_keys = features.access.asks_for_keys
+        self._requires_keys = features.access.requires_keys
         env = kernel.env
         storage = kernel.storage
         cluster = kernel.cluster
         store = UsageStore(storage.disk, storage.committer, env.wall_clock)
         store.load()
-        self._codes = forecasts = features.erasure_coding.forecasts
+        self._code_forecasts = forecasts = features.erasure_coding.forecasts
         totals = kernel.coordinator.totals
         capacity = CapacityWatch(store, totals, storage.buckets, storage.node_state, forecasts)
-        examiner = Examiner(kernel, config, store, certificate, asks_for_keys=self._asks_for_keys)
+        examiner = HealthExaminer(
+            kernel, config, store, certificate, requires_keys=self._requires_keys
+        )
         redundancy = RedundancyWatch(kernel.redundancy, env.reactor)
         self.self_check = SelfCheck(
             kernel,
@@ -71,12 +73,12 @@ class Ops:
         name = config.cluster.name
         self._notices = notices = ClusterNotices(view, env.reactor)
         cluster_watch = ClusterWatch(
-            notices.events, view, self._problems, notices.hear, env.reactor
+            notices.events, view, self._problems, notices.receive, env.reactor
         )
         hello = {"node": host_of(view.name), "version": __version__, "cluster": name}
         boot_id = cluster.identity.boot
-        self.streams = EventStreams(notices.events, cluster_watch.look, env.reactor, boot_id, hello)
-        env.metrics.add_gauges(partial(readings, kernel))
+        self.streams = EventStreams(notices.events, cluster_watch.poll, env.reactor, boot_id, hello)
+        env.metrics.add_gauges(partial(kernel_gauges, kernel))
         env.metrics.add_gauges(self.self_check.readings)
 
     def routes(self) -> Iterator[ApiRoutes]:
@@ -89,7 +91,7 @@ class Ops:
         ring_changes = kernel.cluster.ring_changes
         notices = self._notices
         read_progress = partial(change_progress, kernel)
-        yield OperatorApi(kernel, config, self_check, asks_for_keys=self._asks_for_keys).app
+        yield OperatorApi(kernel, config, self_check, requires_keys=self._requires_keys).app
         replica_count = config.replication.n
         yield RingApi(
             view,
@@ -99,11 +101,11 @@ class Ops:
             env.in_thread,
             replica_count,
             view.copy_counts,
-            self._codes,
+            self._code_forecasts,
         ).app
         yield RedundancyApi(self_check.redundancy).app
         yield ProblemsApi(self._problems).app
         yield BackgroundApi(kernel.background.runner, self_check.processes).app
-        yield EventsApi(notices.events, self.streams, notices.hear_all, self_check.processes).app
+        yield EventsApi(notices.events, self.streams, notices.fetch_all, self_check.processes).app
         yield RingOverviewApi(view, env.reactor).app
         yield RoutingApi(view, kernel.coordinator).app

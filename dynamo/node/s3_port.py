@@ -16,9 +16,9 @@ from dynamo.features.s3.minio.health import ClusterHealth
 from dynamo.features.s3.minio.routes import MinioRoutes
 from dynamo.features.s3.store import S3Store
 from dynamo.features.webhooks.registry import WebhookRegistry
-from dynamo.features.webhooks.s3_operations import Notifications
+from dynamo.features.webhooks.s3_operations import NotificationOperations
 from dynamo.features.website import s3_operations as website
-from dynamo.features.website.server import Sites
+from dynamo.features.website.server import WebsiteServer
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.node.client_ports import site_hosts
@@ -36,7 +36,7 @@ def build_s3(
     self_check: SelfCheck,
 ) -> ApiRoutes:
     rng = kernel.env.fork_rng()
-    notifications = Notifications(webhooks, feed)
+    notifications = NotificationOperations(webhooks, feed)
     store = S3Store(
         coordinator=kernel.coordinator,
         new_id=lambda: rng.randbytes(16).hex(),
@@ -55,7 +55,7 @@ def build_s3(
         *website.operations,
     )
     hosts = site_hosts(kernel)
-    sites = Sites(store, access.gate, hosts)
+    sites = WebsiteServer(store, access.gate, hosts)
     health = ClusterHealth(kernel.coordinator, kernel.redundancy)
     minio = MinioRoutes(kernel.coordinator, self_check, health)
     sts = SecurityTokenService(identity.sessions, identity.web_identity, access.gate)

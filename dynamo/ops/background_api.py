@@ -10,9 +10,9 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.errors import CallersFault, NotReady
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import about, describe
+from dynamo.http.route_description import describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.background.runner import Runner, TaskStatus, ThrottleStatus
 from dynamo.kernel.model.names import decode_path
@@ -34,7 +34,7 @@ class NoSuchTask(CallersFault):
         )
 
 
-class _Work(msgspec.Struct):
+class _ProcessTasks(msgspec.Struct):
     """The background work of one process."""
 
     tasks: list[TaskStatus]
@@ -56,10 +56,10 @@ class _Background(msgspec.Struct):
     admission: ThrottleStatus
 
 
-_ORDER = describe(
+_DESCRIBE_COMMAND = describe(
     "Node",
-    path={"task": about(str, "The name of a task in `/v1/background`.")},
-    answers={200: _Task},
+    path={"task": documented(str, "The name of a task in `/v1/background`.")},
+    responses={200: _Task},
     errors=(NoSuchTask,),
 )
 
@@ -75,15 +75,15 @@ class BackgroundApi:
         runner = self.runner
         self.processes.topics["background"] = self._report_work
         for command in (runner.pause, runner.hurry, runner.resume):
-            self.processes.topics[command.__name__] = partial(self._obey, command)
+            self.processes.topics[command.__name__] = partial(self._run_command, command)
 
     app = ApiRoutes()
 
     @app.route("/v1/background", methods=["GET"])
-    @describe("Node", answers={200: _Background})
-    async def list_tasks(self, request: Request) -> Answer:
+    @describe("Node", responses={200: _Background})
+    async def list_tasks(self, request: Request) -> HttpResponse:
         """List the background tasks of this node."""
-        reports = _read_works(await self.processes.ask_all("background"))
+        reports = _decode_reports(await self.processes.query_all("background"))
         by_task: dict[str, dict[str, TaskStatus]] = {}
         for process, work in reports.items():
             for task in work.tasks:
@@ -92,32 +92,34 @@ class BackgroundApi:
             (work.admission for work in reports.values()), key=lambda throttle: throttle.share
         )
         tasks = [_task_json(statuses) for statuses in by_task.values()]
-        return json_answer(_Background(tasks, lowest_budget))
+        return json_response(_Background(tasks, lowest_budget))
 
     @app.route("/v1/background/<task>/pause", methods=["POST"])
-    @_ORDER
-    async def pause_task(self, request: Request, task: str) -> Answer:
+    @_DESCRIBE_COMMAND
+    async def pause_task(self, request: Request, task: str) -> HttpResponse:
         """Pause a task until it is resumed or the node restarts."""
-        return await self._order(request, "pause", task)
+        return await self._send_command(request, "pause", task)
 
     @app.route("/v1/background/<task>/hurry", methods=["POST"])
-    @_ORDER
-    async def hurry_task(self, request: Request, task: str) -> Answer:
+    @_DESCRIBE_COMMAND
+    async def hurry_task(self, request: Request, task: str) -> HttpResponse:
         """Run a task without throttling until its work is done."""
-        return await self._order(request, "hurry", task)
+        return await self._send_command(request, "hurry", task)
 
     @app.route("/v1/background/<task>/resume", methods=["POST"])
-    @_ORDER
-    async def resume_task(self, request: Request, task: str) -> Answer:
+    @_DESCRIBE_COMMAND
+    async def resume_task(self, request: Request, task: str) -> HttpResponse:
         """Return a paused or unthrottled task to normal scheduling."""
-        return await self._order(request, "resume", task)
+        return await self._send_command(request, "resume", task)
 
-    async def _order(self, request: Request, command: str, encoded_name: str) -> Answer:
+    async def _send_command(
+        self, request: Request, command: str, encoded_name: str
+    ) -> HttpResponse:
         """Pause, hurry or resume a task in all processes. Raise `NoSuchTask` if it is unknown."""
         read_query(request, NO_PARAMETERS)
         reject_unsupported_headers(request.head.fields)
         name = decode_path(encoded_name.encode())
-        responses, unresponsive = await self.processes.order_all(command, name)
+        responses, unresponsive = await self.processes.command_all(command, name)
         if unresponsive:
             raise NotReady(
                 "Not all processes of this node have confirmed the request: "
@@ -127,13 +129,13 @@ class BackgroundApi:
             process: msgspec.json.decode(body, type=TaskStatus)
             for process, body in responses.items()
         }
-        return json_answer(_task_json(tasks))
+        return json_response(_task_json(tasks))
 
     async def _report_work(self, _: str) -> bytes:
         tasks = [self.runner.status(name) for name in self.runner.names]
-        return msgspec.json.encode(_Work(tasks, self.runner.throttle_status()))
+        return msgspec.json.encode(_ProcessTasks(tasks, self.runner.throttle_status()))
 
-    async def _obey(self, command: Callable[[str], None], name: str) -> bytes:
+    async def _run_command(self, command: Callable[[str], None], name: str) -> bytes:
         if name not in self.runner.names:
             raise NoSuchTask(name, self.runner.names)
         command(name)
@@ -145,7 +147,7 @@ async def adopt_pauses(runner: Runner, processes: HostProcesses) -> None:
 
     This makes a pause survive the restart of a single process.
     """
-    reports = _read_works(await processes.ask_others("background"))
+    reports = _decode_reports(await processes.query_others("background"))
     paused_sets = [
         {task.name for task in report.tasks if task.state == "paused"}
         for report in reports.values()
@@ -155,8 +157,11 @@ async def adopt_pauses(runner: Runner, processes: HostProcesses) -> None:
             runner.pause(name)
 
 
-def _read_works(responses: Mapping[str, bytes]) -> dict[str, _Work]:
-    return {process: msgspec.json.decode(body, type=_Work) for process, body in responses.items()}
+def _decode_reports(responses: Mapping[str, bytes]) -> dict[str, _ProcessTasks]:
+    return {
+        process: msgspec.json.decode(body, type=_ProcessTasks)
+        for process, body in responses.items()
+    }
 
 
 def _task_json(by_process: Mapping[str, TaskStatus]) -> _Task:
@@ -164,10 +169,10 @@ def _task_json(by_process: Mapping[str, TaskStatus]) -> _Task:
     statuses = list(by_process.values())
     if len(statuses) == 1:
         return _Task(**attrs.asdict(statuses[0]))
-    return _Task(**attrs.asdict(_add_up(statuses)), processes=dict(by_process))
+    return _Task(**attrs.asdict(_merge_statuses(statuses)), processes=dict(by_process))
 
 
-def _add_up(statuses: Sequence[TaskStatus]) -> TaskStatus:
+def _merge_statuses(statuses: Sequence[TaskStatus]) -> TaskStatus:
     """Aggregate a task's status over all processes. It is paused only if paused in all."""
     states = {status.state for status in statuses}
     backlogs = [status.left for status in statuses if status.left is not None]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.hosts import by_host
+from dynamo.kernel.hosts import members_by_host
 from dynamo.kernel.interfaces import RingChangeStatus
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
 
@@ -16,13 +16,13 @@ def change_progress(kernel: Kernel) -> RingChangeStatus:
     peer_reports = {
         info.name: info.moved for info in view.peers.infos() if view.is_healthy(info.name)
     }
-    return underway({view.name: kernel.background.moving(), **peer_reports})
+    return merge_transfer_reports({view.name: kernel.background.transfer_report(), **peer_reports})
 
 
-def underway(reports: Mapping[str, TransferReport]) -> RingChangeStatus:
+def merge_transfer_reports(reports: Mapping[str, TransferReport]) -> RingChangeStatus:
     """Combine transfer reports. For each blocked host, only the longest reason is kept."""
     all_reports = list(reports.values())
-    blocked_hosts = by_host(name for name, report in reports.items() if report.why)
+    blocked_hosts = members_by_host(name for name, report in reports.items() if report.why)
     progresses = [report.progress for report in all_reports if report.progress is not None]
     drains = [report.drain for report in all_reports if report.drain is not None]
     estimates = [progress.seconds_left for progress in progresses] + [

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dynamo.kernel.assembly.background import BackgroundTasks
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.coordinator.replication import ReplicationContext
-from dynamo.kernel.hosts import by_host
+from dynamo.kernel.hosts import members_by_host
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.storage.records import tombstone_index
 
@@ -16,7 +16,7 @@ LIVENESS_STATES = ("alive", "suspect", "dead", "left")
 """All liveness states. Each is exported even when its count is 0."""
 
 
-def readings(kernel: Kernel) -> Iterable[Gauge]:
+def kernel_gauges(kernel: Kernel) -> Iterable[Gauge]:
     """Yield the gauges of the store, the members, gossip, the background tasks and the ports."""
     records = kernel.storage.records
     engine = kernel.storage.engine
@@ -35,8 +35,8 @@ def readings(kernel: Kernel) -> Iterable[Gauge]:
     yield Gauge("bytes_stored", {(): size})
     yield Gauge("store_bytes", {(): engine.bytes_used()})
     yield Gauge("chunk_bytes", {(): chunks.bytes_used()})
-    yield Gauge("chunks_kept_for_readers", {(): len(records.uses)})
-    yield Gauge("chunks_given_up", {(): records.uses.given_up}, counter=True)
+    yield Gauge("chunks_kept_for_readers", {(): len(records.pins)})
+    yield Gauge("chunks_given_up", {(): records.pins.freed_early}, counter=True)
     yield Gauge("scrub_passes", {(): scrub.passes}, counter=True)
     yield Gauge("scrub_age_seconds", {(): round(scrub.schedule.age())})
     yield Gauge("scrub_late", {(): int(scrub.schedule.is_late())})
@@ -54,9 +54,11 @@ def readings(kernel: Kernel) -> Iterable[Gauge]:
     yield Gauge("antientropy_keys_listed", {(): repair.listed}, counter=True)
     yield Gauge("antientropy_keys_read", {(): repair.read}, counter=True)
     yield Gauge("antientropy_keys_repaired", {(): repair.repaired}, counter=True)
-    yield Gauge("tombstones", {(): tombstone_index.count(engine.view())})
-    yield Gauge("tombstones_reaped", {(): tombstone_responder.reaped}, counter=True)
-    yield Gauge("late_requests_refused", {(): tombstone_responder.fences.refused}, counter=True)
+    yield Gauge("tombstones", {(): tombstone_index.count_tombstones(engine.view())})
+    yield Gauge("tombstones_reaped", {(): tombstone_responder.purged_count}, counter=True)
+    yield Gauge(
+        "late_requests_refused", {(): tombstone_responder.fences.refused_count}, counter=True
+    )
     events = {(name,): count for name, count in view.gossip.swim.counters.items()}
     yield Gauge("gossip_events", events, ("event",), counter=True)
     yield Gauge("background_share", {(): runner.throttle_status().share})
@@ -75,7 +77,7 @@ def _latency_gauges(replication: ReplicationContext) -> Iterable[Gauge]:
     peers = [*filter(view.is_healthy, names)]
     latencies = {
         (host,): max(view.replica(name).latency.expected_s(now) for name in members)
-        for host, members in by_host(peers).items()
+        for host, members in members_by_host(peers).items()
     }
     yield Gauge("peer_latency_seconds", latencies, ("peer",))
     peers.sort(key=lambda name: view.replica(name).latency.recent_s(now))
@@ -86,7 +88,7 @@ def _latency_gauges(replication: ReplicationContext) -> Iterable[Gauge]:
         ("fallback",): replication.fallback_timer.delay_s(slower_half),
     }
     yield Gauge("hedge_delay_seconds", delays, ("kind",))
-    yield Gauge("congestion_seconds", {(): view.patience_s()})
+    yield Gauge("congestion_seconds", {(): view.silence_grace_s()})
 
 
 def _transfer_gauges(tasks: BackgroundTasks) -> Iterable[Gauge]:
@@ -95,12 +97,12 @@ def _transfer_gauges(tasks: BackgroundTasks) -> Iterable[Gauge]:
     transfer = tasks.transfer
     recovery_state = disk_recovery.puller.state
     transfer_state = transfer.puller.state
-    partitions_left = recovery_state.partitions_left if disk_recovery.node_state.refilling else 0
+    partitions_left = recovery_state.partitions_left if disk_recovery.node_state.is_refilling else 0
     yield Gauge("refill_partitions_left", {(): partitions_left})
     yield Gauge("transfer_partitions_left", {(): transfer_state.partitions_left})
     yield Gauge("transfer_bytes", {(): recovery_state.bytes + transfer_state.bytes}, counter=True)
     yield Gauge("transfer_keys", {(): recovery_state.keys + transfer_state.keys}, counter=True)
-    yield Gauge("transfer_hints_passed", {(): transfer.hint_transfer.passed}, counter=True)
+    yield Gauge("transfer_hints_passed", {(): transfer.hint_transfer.hints_sent}, counter=True)
     undeliverable_hints = {
         (target,): count for target, count in tasks.hinted_handoff.undeliverable().items()
     }

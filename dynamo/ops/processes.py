@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-Answerer = Callable[[str], Awaitable[bytes]]
+QueryHandler = Callable[[str], Awaitable[bytes]]
 """Handles a query in this process: takes its argument and returns the encoded response."""
 
 
@@ -15,23 +15,23 @@ class HostProcesses:
     """
 
     def __init__(self, process_name: str) -> None:
-        self.me = process_name
-        self.topics: dict[str, Answerer] = {}
+        self.process_name = process_name
+        self.topics: dict[str, QueryHandler] = {}
         """This process's handler for each topic."""
 
-    async def ask_others(self, topic: str, argument: str = "") -> dict[str, bytes]:
+    async def query_others(self, topic: str, argument: str = "") -> dict[str, bytes]:
         """Query the other processes, omitting those that time out."""
         return {}
 
-    async def ask_all(self, topic: str, argument: str = "") -> dict[str, bytes]:
+    async def query_all(self, topic: str, argument: str = "") -> dict[str, bytes]:
         """Query all processes, including this one. Responses are in process order."""
-        return {self.me: await self.topics[topic](argument)}
+        return {self.process_name: await self.topics[topic](argument)}
 
-    async def order_all(self, topic: str, argument: str) -> tuple[dict[str, bytes], set[str]]:
+    async def command_all(self, topic: str, argument: str) -> tuple[dict[str, bytes], set[str]]:
         """Send an idempotent command to all processes. Return responses and non-responders."""
-        return await self.ask_all(topic, argument), set()
+        return await self.query_all(topic, argument), set()
 
-    async def ask_oldest_process(self, topic: str, argument: str = "") -> bytes:
+    async def query_oldest(self, topic: str, argument: str = "") -> bytes:
         """Query the longest-running process, falling back to this one."""
         return await self.topics[topic](argument)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dynamo.config import Config
-from dynamo.config.secret_files import files_open_to_others
+from dynamo.config.secret_files import world_readable_secrets
 from dynamo.config.secret_strength import is_weak
 from dynamo.log import make_logger
 
@@ -18,7 +18,7 @@ def warn_of_suspicious_values(config: Config) -> None:
         log.warn("{doubt}", doubt=warning)
 
 
-def greet(config: Config, *, asks_for_keys: bool) -> None:
+def log_startup(config: Config, *, requires_keys: bool) -> None:
     """Log the node's addresses and security warnings."""
     listen = config.listen
     log.info(
@@ -28,11 +28,11 @@ def greet(config: Config, *, asks_for_keys: bool) -> None:
         cluster=listen.cluster,
         where=config.node.data_dir,
     )
-    for warning in warnings(config, asks_for_keys=asks_for_keys):
+    for warning in security_warnings(config, requires_keys=requires_keys):
         log.warn("{warning}", warning=warning)
 
 
-def warnings(config: Config, *, asks_for_keys: bool) -> Iterator[str]:
+def security_warnings(config: Config, *, requires_keys: bool) -> Iterator[str]:
     """Yield a warning, with its fix, for each insecure setting."""
     listen = config.listen
     secrets = config.cluster.secrets
@@ -48,7 +48,7 @@ def warnings(config: Config, *, asks_for_keys: bool) -> Iterator[str]:
                 "`cluster.secret` is so short that an attacker could guess it. Replace it by a "
                 "long random one. docs/guides/security.md explains how to do it without downtime."
             )
-    if config.is_exposed and not asks_for_keys:
+    if config.is_exposed and not requires_keys:
         addresses = " and ".join(
             str(port)
             for port in (listen.api, listen.s3, listen.admin)
@@ -63,5 +63,5 @@ def warnings(config: Config, *, asks_for_keys: bool) -> Iterator[str]:
             "`tls.required` is false, so an eavesdropper on the network can read the files and "
             "secrets of clients that use http://."
         )
-    for path in files_open_to_others(config):
+    for path in world_readable_secrets(config):
         yield f"Every user of this machine can read the secret in {path}. Run: chmod 600 {path}"

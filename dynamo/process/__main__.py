@@ -15,8 +15,8 @@ if sys.argv[1:2] != [str(os.getppid())]:
         "This is an internal worker process. Start the node with: twistd -n dynamo --conf FILE"
     )
 # A terminal sends its signals to all processes of the host. The supervisor acts on them.
-for number in (signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
-    signal.signal(number, signal.SIG_IGN)
+for signal_number in (signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+    signal.signal(signal_number, signal.SIG_IGN)
 
 from dynamo.process.member import run  # noqa: E402
 

@@ -19,14 +19,14 @@ from dynamo.config.validation import MEMORY_BYTES_MIN
 from dynamo.errors import DynamoError
 from dynamo.features.disks.folders import require_label
 from dynamo.features.multicore import supervisor_messages
-from dynamo.features.multicore.member import Member
+from dynamo.features.multicore.member import SupervisedMember
 from dynamo.features.multicore.ports import with_free_port
 from dynamo.features.multicore.supervisor_link import SupervisorLink
 from dynamo.kernel.ring.layout.host_disks import HostDisks
 from dynamo.kernel.storage.directory.opening import request_integrity_check
-from dynamo.process.real_node import NODE_CLOCK, collect_rarely, freeze_objects, make_real_node
+from dynamo.process.real_node import NODE_CLOCK, freeze_objects, make_real_node, reduce_gc_frequency
 from dynamo.process.restart import RESTART_S, Restarter
-from dynamo.process.signals import allow_more_stops
+from dynamo.process.signals import make_stop_idempotent
 from dynamo.runtime import stalls
 from dynamo.runtime.heap_cleaner import clean_heap_regularly
 from dynamo.runtime.process_limits import return_free_memory
@@ -34,7 +34,7 @@ from dynamo.runtime.process_limits import return_free_memory
 
 def run() -> None:
     """Wait for the supervisor's start message, and run the member until it is stopped."""
-    collect_rarely()
+    reduce_gc_frequency()
     link = SupervisorLink()
     commands = list[Any]()
     while not commands:
@@ -52,11 +52,11 @@ def run() -> None:
 
     member = _start_member(start, reactor, link)
     for command in early_commands:
-        member.obey(command)
+        member.handle_command(command)
     reactor.run()  # type: ignore[attr-defined]
 
 
-def _configure(start: supervisor_messages.Start) -> Config:
+def _build_config(start: supervisor_messages.Start) -> Config:
     """Return this process's configuration. With a disk list, limits are split across the disks."""
     host_config = start.host.config
     if start.disks:
@@ -72,13 +72,15 @@ def _configure(start: supervisor_messages.Start) -> Config:
     return replace(config, node=replace(config.node, data_dir=start.own_disk.folder))
 
 
-def _start_member(start: supervisor_messages.Start, reactor: Any, link: SupervisorLink) -> Member:
+def _start_member(
+    start: supervisor_messages.Start, reactor: Any, link: SupervisorLink
+) -> SupervisedMember:
     try:
         # The cluster's secret may have changed since the supervisor has started.
         start = attrs.evolve(start, host=start.host.refresh())
     except DynamoError as error:
         link.refuse_start(str(error))
-    config = _configure(start)
+    config = _build_config(start)
     # No command is needed, because the supervisor restarts the process.
     restarter = Restarter((), NODE_CLOCK, partial(request_integrity_check, config.node.data_dir))
 
@@ -98,9 +100,9 @@ def _start_member(start: supervisor_messages.Start, reactor: Any, link: Supervis
         node = make_real_node(config, reactor, on_damage, preparation=preparation, disks=disks)
     except DynamoError as error:
         link.refuse_start(str(error))
-    member = Member(node, start, reactor, link)
+    member = SupervisedMember(node, start, reactor, link)
     node.on_left = lambda: reactor.callLater(0, member.leave)
-    allow_more_stops(reactor, lambda: None)
+    make_stop_idempotent(reactor, lambda: None)
     restarter.handle_fatal_signals()
     stalls.watch.start(NODE_CLOCK)
     member.start()

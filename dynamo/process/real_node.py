@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.threads import deferToThreadPool
 
 from dynamo.config import Config
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.worker_threads import Executor
 
 if TYPE_CHECKING:
     from dynamo.node import Node
@@ -71,12 +71,12 @@ def use_monotonic_time(reactor: Any, seconds: Callable[[], float] = time.monoton
         call.seconds = seconds
 
 
-def run_in_pool(reactor: Any) -> Run:
+def run_in_pool(reactor: Any) -> Executor:
     """Return a function that runs a long computation in the reactor's thread pool."""
     return partial(deferToThreadPool, reactor, reactor.getThreadPool())
 
 
-def collect_rarely() -> None:
+def reduce_gc_frequency() -> None:
     """Make garbage collections rare. This saves a tenth of the time to import the node."""
     gc.set_threshold(20_000, 20, 50)
 

@@ -20,20 +20,20 @@ from typing import Any, NoReturn
 
 from dynamo.log import make_logger
 
-FATAL = (signal.SIGBUS, signal.SIGSEGV, signal.SIGABRT)
+FATAL_SIGNALS = (signal.SIGBUS, signal.SIGSEGV, signal.SIGABRT)
 """The signals caused by unreadable or corrupt LMDB pages."""
 
-VARIABLE = "_DYNAMO_RESTARTS"
+RESTARTS_VARIABLE = "_DYNAMO_RESTARTS"
 """The environment variable that carries the count of consecutive restarts across `exec`."""
 
 RESTART_S = 2.0
 """The time allowed for a graceful shutdown when the store is corrupt."""
 
 RESTARTS_MAX = 5
-CALM_S = 60.0
+STABLE_UPTIME_S = 60.0
 """The uptime after which the restart count resets."""
 
-HANDLER_S = 20
+HANDLER_TIMEOUT_S = 20
 """The timeout after which a hung signal handler kills the process."""
 
 _Handler = ctypes.CFUNCTYPE(None, ctypes.c_int)
@@ -54,12 +54,12 @@ class Restarter:
         self._seconds = seconds
         self._prepare = prepare
         self._folder = os.getcwd()
-        self._began = seconds()
-        restart_count = os.environ.pop(VARIABLE, "")
-        self._count = int(restart_count) if restart_count.isdecimal() else 0
-        self._once = threading.Lock()
-        self._handler = _Handler(self._signalled)
-        self.is_wanted = True
+        self._started_at = seconds()
+        restart_count = os.environ.pop(RESTARTS_VARIABLE, "")
+        self._restart_count = int(restart_count) if restart_count.isdecimal() else 0
+        self._exec_lock = threading.Lock()
+        self._handler = _Handler(self._on_fatal_signal)
+        self.should_restart = True
         """False once a shutdown has been requested."""
 
     def handle_fatal_signals(self) -> None:
@@ -67,16 +67,20 @@ class Restarter:
         # A Python handler would run only after the faulting instruction completes, which never
         # happens. A C handler runs immediately in the faulting thread.
         libc = ctypes.CDLL(None)
-        for signal_number in FATAL:
+        for signal_number in FATAL_SIGNALS:
             libc.signal(int(signal_number), self._handler)
 
     def restart(self, reason: str) -> NoReturn:
         """Restart the process, or exit after too many consecutive restarts. Thread-safe."""
-        self._once.acquire()  # Never released: other threads block until the exec.
+        self._exec_lock.acquire()  # Never released: other threads block until the exec.
         try:
             self._prepare()
-            restart_count = 1 if self._seconds() - self._began > CALM_S else self._count + 1
-            if not self.is_wanted:
+            restart_count = (
+                1
+                if self._seconds() - self._started_at > STABLE_UPTIME_S
+                else self._restart_count + 1
+            )
+            if not self.should_restart:
                 log.error("{why} The next start checks the whole store.", why=reason)
             elif restart_count > RESTARTS_MAX:
                 log.critical(
@@ -90,7 +94,7 @@ class Restarter:
                     "{why} This node is restarting, and will check its whole store.", why=reason
                 )
                 if self._command:
-                    self._replace(restart_count)
+                    self._exec_command(restart_count)
         except OSError as error:
             log.critical("This node cannot restart itself: {why}", why=error)
         finally:
@@ -98,23 +102,23 @@ class Restarter:
 
     def restart_on_request(self) -> NoReturn:
         """Restart the process to reload its configuration. The node must already be stopped."""
-        self._once.acquire()
+        self._exec_lock.acquire()
         try:
-            if self.is_wanted:
-                self._replace(0)
+            if self.should_restart:
+                self._exec_command(0)
         except OSError as error:
             log.critical("This node cannot restart itself: {why}", why=error)
         finally:
-            os._exit(1 if self.is_wanted else 0)
+            os._exit(1 if self.should_restart else 0)
 
-    def _signalled(self, signal_number: int) -> None:
-        signal.alarm(HANDLER_S)
+    def _on_fatal_signal(self, signal_number: int) -> None:
+        signal.alarm(HANDLER_TIMEOUT_S)
         cause = "The store's file is probably corrupt."
         if signal_number == signal.SIGBUS:
             cause = "Part of the store is probably unreadable, or its file was truncated."
         self.restart(f"This node received {signal.Signals(signal_number).name}. {cause}")
 
-    def _replace(self, restart_count: int) -> None:
+    def _exec_command(self, restart_count: int) -> None:
         os.chdir(self._folder)
         # LMDB does not set close-on-exec on its file.
         with suppress(OSError):
@@ -122,11 +126,13 @@ class Restarter:
                 with suppress(OSError):
                     os.set_inheritable(fd, fd <= 2)
         signal.alarm(0)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, FATAL)
-        os.execve(sys.executable, [*self._command], {**os.environ, VARIABLE: str(restart_count)})
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, FATAL_SIGNALS)
+        os.execve(
+            sys.executable, [*self._command], {**os.environ, RESTARTS_VARIABLE: str(restart_count)}
+        )
 
 
-def end_on_signals_as_init() -> None:
+def install_pid1_handlers() -> None:
     """Make SIGALRM and SIGTERM terminate this process even as PID 1 of a container.
 
     The kernel drops unhandled signals for PID 1. The handler is libc's `_exit`, which works even if

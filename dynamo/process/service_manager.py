@@ -15,9 +15,9 @@ from typing import Any
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.runtime.repeater import Repeater
 
-LOOK_S = 0.25
+UNREADY_POLL_S = 0.25
 """The status polling interval while the node is not ready."""
-SERVING_S = 5.0
+READY_POLL_S = 5.0
 """The status polling interval while the node is ready."""
 
 
@@ -29,8 +29,8 @@ class ServiceManager:
     ) -> None:
         # The names of abstract sockets begin with a NUL, which no environment variable can have.
         self._address = f"\0{address[1:]}" if address.startswith("@") else address
-        self._why_not_ready = readiness_problem
-        self._told = ""
+        self._readiness_problem = readiness_problem
+        self._reported_status = ""
         self._updates = Repeater(clock, self._update)
 
     def start(self) -> None:
@@ -43,12 +43,12 @@ class ServiceManager:
 
     def _report(self, prefix: str = "") -> float:
         """Send the status if it has changed. Return the seconds until the next check."""
-        problem = self._why_not_ready()
+        problem = self._readiness_problem()
         status = "Serving clients." if problem is None else " ".join(problem.says.splitlines())
-        if status != self._told:
-            self._told = status
+        if status != self._reported_status:
+            self._reported_status = status
             self._send(f"{prefix}STATUS={status}")
-        return SERVING_S if problem is None else LOOK_S
+        return READY_POLL_S if problem is None else UNREADY_POLL_S
 
     def stop(self) -> None:
         self._updates.stop()

@@ -17,7 +17,7 @@ from dynamo.log import make_logger
 log = make_logger()
 
 
-def allow_more_stops(reactor: Any, on_repeat: Callable[[], None]) -> None:
+def make_stop_idempotent(reactor: Any, on_repeat: Callable[[], None]) -> None:
     """Make `reactor.stop` call `on_repeat` if the reactor is stopping already.
 
     Twisted logs a traceback instead. A process gets several reasons to stop at once if somebody
@@ -59,7 +59,7 @@ def install_signal_handlers(reactor: Any, reopen: Callable[[], None]) -> None:
     def log_repeated_stop() -> None:
         log.info("This node is already stopping. It is finishing the requests in flight.")
 
-    allow_more_stops(reactor, log_repeated_stop)
+    make_stop_idempotent(reactor, log_repeated_stop)
     signal.signal(signal.SIGHUP, lambda *_: reactor.callFromThread(handle_sighup))
     for signal_number in (signal.SIGUSR1, signal.SIGUSR2):
         if signal.getsignal(signal_number) is signal.SIG_DFL:

@@ -12,24 +12,24 @@ import re
 from dynamo.errors import BadRequest
 from dynamo.http.request import Request
 from dynamo.rest.parameters import read_pairs
-from dynamo.rest.write_headers import read_small, reject_unsupported_headers
+from dynamo.rest.write_headers import read_small_body, reject_unsupported_headers
 
 BODY_BYTES_MAX = 64 * 1024
 
-_RESTRICTING = re.compile(
+_RESTRICTING_FIELD = re.compile(
     "(prefix|suffix)(es)?|(key|object|file|path|folder|filter|pattern|tag|version|id)s?|versionid"
     "|include|exclude|before|olderthan|dryrun|purge|as|to|newname|(only)?if.+"
 )
 _FIELD_NAME = re.compile(r"""(?:[{,]\s*|; name=)["']?([\w-]+)""")
-_EXTENDING = ("force", "recursive")
+_FORCE_FIELDS = ("force", "recursive")
 """If these are false, the client means to delete only an empty bucket."""
 
 
 async def check_bucket_body(request: Request, bucket: str) -> None:
     """Raise `BadRequest` if the body or a header has an option that must not be ignored."""
     reject_unsupported_headers(request.head.fields)
-    for name, value in _read_fields(await read_small(request, BODY_BYTES_MAX)).items():
-        if _changes_result(re.sub("[-_]", "", name.lower()), value, bucket):
+    for name, value in _read_fields(await read_small_body(request, BODY_BYTES_MAX)).items():
+        if _is_restricting(re.sub("[-_]", "", name.lower()), value, bucket):
             reason = (
                 f"The field {name[:60]!r} is not supported: this request affects a whole bucket."
             )
@@ -38,14 +38,14 @@ async def check_bucket_body(request: Request, bucket: str) -> None:
     request.access.confirm()
 
 
-def _changes_result(name: str, value: object, bucket: str) -> bool:
-    if name in _EXTENDING:
+def _is_restricting(name: str, value: object, bucket: str) -> bool:
+    if name in _FORCE_FIELDS:
         return value in (False, "false", "0")
     if name in ("id", "name"):
         return value not in (bucket, None, "")
     if name in ("objects", "versions") and isinstance(value, int):
         return False  # These are counts, which a client sends back from a GET of the bucket.
-    return bool(value) and value != "false" and bool(_RESTRICTING.fullmatch(name))
+    return bool(value) and value != "false" and bool(_RESTRICTING_FIELD.fullmatch(name))
 
 
 def _read_fields(body: bytes) -> dict[str, object]:

@@ -15,27 +15,27 @@ from datetime import UTC, datetime
 from email.utils import parsedate_tz
 from typing import Literal
 
-from dynamo.errors import BadRequest, NotOffered
+from dynamo.errors import BadRequest, UnsupportedFeature
 from dynamo.http.request import Request
 from dynamo.kernel.model.conditions import Condition, Refusal, with_guard
 from dynamo.kernel.model.record import Version
 from dynamo.rest.permissions import permissions_of
 
-_TAG = re.compile(r'\s*(?:(W/)?("[^"]*")|\*)\s*(?:,|\Z)')
+_ETAG = re.compile(r'\s*(?:(W/)?("[^"]*")|\*)\s*(?:,|\Z)')
 
-OF_WRITES = frozenset((b"if-match", b"if-none-match"))
+WRITE_PRECONDITIONS = frozenset((b"if-match", b"if-none-match"))
 """Precondition headers supported on writes."""
 
-OF_READS = OF_WRITES | {b"if-modified-since", b"if-unmodified-since"}
+READ_PRECONDITIONS = WRITE_PRECONDITIONS | {b"if-modified-since", b"if-unmodified-since"}
 """Precondition headers supported on reads."""
 
-_ALL = OF_READS | {b"if"}
+_ALL_PRECONDITIONS = READ_PRECONDITIONS | {b"if"}
 _QUOTES = str.maketrans("", "", "\"'\\")
 
 Outcome = Literal["serve", "not_modified", "failed"]
 
 
-def evaluate(
+def evaluate_preconditions(
     etag: str,
     modified_s: int | None,
     *,
@@ -46,14 +46,14 @@ def evaluate(
 ) -> Outcome:
     """Evaluate precondition headers against a file's ETag and Unix mtime. "failed" means 412."""
     if if_match is not None:
-        if not _any_match(if_match, etag, weak=False):
+        if not _matches_etag(if_match, etag, weak=False):
             return "failed"
     elif if_unmodified_since is not None and modified_s is not None:
         since_s = parse_date(if_unmodified_since)
         if since_s is not None and modified_s > since_s:
             return "failed"
     if if_none_match is not None:
-        return "not_modified" if _any_match(if_none_match, etag, weak=True) else "serve"
+        return "not_modified" if _matches_etag(if_none_match, etag, weak=True) else "serve"
     if if_modified_since is not None and modified_s is not None:
         since_s = parse_date(if_modified_since)
         if since_s is not None and modified_s <= since_s:
@@ -61,15 +61,15 @@ def evaluate(
     return "serve"
 
 
-def is_known(request: Request, etag: str) -> bool:
+def is_not_modified(request: Request, etag: str) -> bool:
     """Return True if If-None-Match matches `etag`, so that the response can be 304."""
-    return _any_match(request.header(b"if-none-match") or "", etag, weak=True)
+    return _matches_etag(request.header(b"if-none-match") or "", etag, weak=True)
 
 
-def is_tag_list(header: str) -> bool:
+def is_etag_list(header: str) -> bool:
     """Return True if a header is `*` or a list of ETags in quotes."""
     offset = 0
-    while match := _TAG.match(header, offset):
+    while match := _ETAG.match(header, offset):
         offset = match.end()
     return 0 < offset == len(header)
 
@@ -85,11 +85,11 @@ def parse_date(text: str) -> int | None:
         return None
 
 
-def _any_match(header: str, etag: str, *, weak: bool) -> bool:
+def _matches_etag(header: str, etag: str, *, weak: bool) -> bool:
     """Match `etag` against `*` or an ETag list, stopping at the first malformed item."""
     offset = 0
     while offset < len(header):
-        match = _TAG.match(header, offset)
+        match = _ETAG.match(header, offset)
         if match is None:
             return False
         weak_prefix, tag = match.groups()
@@ -101,7 +101,7 @@ def _any_match(header: str, etag: str, *, weak: bool) -> bool:
     return False
 
 
-def has_tags(header: str | None) -> bool:
+def has_etags(header: str | None) -> bool:
     """Return True if a precondition header lists ETags rather than `*`."""
     return unquote_star(header) not in (None, "*")
 
@@ -111,22 +111,22 @@ def unquote_star(header: str | None) -> str | None:
 
     As an ETag it would match nothing, and a create-only write would overwrite the file.
     """
-    return "*" if header is not None and _bare(header).removeprefix("W/") == "*" else header
+    return "*" if header is not None and _strip_quotes(header).removeprefix("W/") == "*" else header
 
 
-def quote_tags(header: str | None) -> str | None:
+def quote_etags(header: str | None) -> str | None:
     """Normalize the quoting of an ETag list. S3 clients often omit or double the quotes."""
     header = unquote_star(header)
-    if header is None or is_tag_list(header):
+    if header is None or is_etag_list(header):
         return header
-    return ", ".join(_quote(_bare(tag)) for tag in header.split(","))
+    return ", ".join(_quote_etag(_strip_quotes(tag)) for tag in header.split(","))
 
 
-def _bare(tag: str) -> str:
+def _strip_quotes(tag: str) -> str:
     return tag.translate(_QUOTES).strip()
 
 
-def _quote(tag: str) -> str:
+def _quote_etag(tag: str) -> str:
     if tag == "*":
         return tag
     return f'W/"{tag[2:]}"' if tag.startswith("W/") else f'"{tag}"'
@@ -135,11 +135,11 @@ def _quote(tag: str) -> str:
 async def authorize_comparison(request: Request, bucket: str, key: str) -> None:
     """Require read permission for a write that compares ETags, which reveal content."""
     fields = request.head.fields
-    if any(has_tags(request.header(name)) for name in OF_WRITES if name in fields):
+    if any(has_etags(request.header(name)) for name in WRITE_PRECONDITIONS if name in fields):
         await permissions_of(request).require_readable(bucket, key)
 
 
-def admit_condition(
+def build_guarded_condition(
     request: Request,
     bucket: str,
     key: str,
@@ -148,11 +148,11 @@ def admit_condition(
     visible_etag: Callable[[str], str] = str,
 ) -> Condition | None:
     """Build a write precondition, including any ownership check from access control."""
-    guard = permissions_of(request).guard_of(bucket, key)
-    return with_guard(write_condition(if_match, if_none_match, visible_etag), guard)
+    guard = permissions_of(request).write_guard(bucket, key)
+    return with_guard(build_condition(if_match, if_none_match, visible_etag), guard)
 
 
-def write_condition(
+def build_condition(
     if_match: str | None, if_none_match: str | None, visible_etag: Callable[[str], str] = str
 ) -> Condition | None:
     """Build a write precondition from If-Match and If-None-Match, or return None.
@@ -166,7 +166,7 @@ def write_condition(
         if current_version is None:
             return None if if_match is None else "missing"
         etag = f'"{visible_etag(current_version.etag)}"'
-        outcome = evaluate(etag, None, if_match=if_match, if_none_match=if_none_match)
+        outcome = evaluate_preconditions(etag, None, if_match=if_match, if_none_match=if_none_match)
         return None if outcome == "serve" else "differs"
 
     return condition
@@ -176,22 +176,22 @@ async def read_condition(request: Request, bucket: str, key: str) -> Condition |
     """Return a write's precondition, including any ownership check from access control, or None."""
     fields = request.head.fields
     if b"if-match" not in fields and b"if-none-match" not in fields:
-        return permissions_of(request).guard_of(bucket, key)
+        return permissions_of(request).write_guard(bucket, key)
     conditions = [unquote_star(request.header(name)) for name in (b"if-match", b"if-none-match")]
-    if not all(header is None or is_tag_list(header) for header in conditions):
+    if not all(header is None or is_etag_list(header) for header in conditions):
         raise BadRequest("bad_header", "A condition must be * or ETags, each in double quotes.")
     if b"x-dynamo-context" in fields:
         raise BadRequest("bad_header", "Send a condition or X-Dynamo-Context, but not both.")
     await authorize_comparison(request, bucket, key)
-    return admit_condition(request, bucket, key, conditions[0], conditions[1])
+    return build_guarded_condition(request, bucket, key, conditions[0], conditions[1])
 
 
 def reject_unsupported_conditions(
     fields: Mapping[bytes, bytes], supported: frozenset[bytes]
 ) -> None:
     """Reject partial writes and preconditions not in `supported`. Ignoring them could lose data."""
-    if not supported.issuperset(fields.keys() & _ALL):
-        raise NotOffered(
+    if not supported.issuperset(fields.keys() & _ALL_PRECONDITIONS):
+        raise UnsupportedFeature(
             "This condition is not supported here. A PUT or DELETE of a file under /v1 takes "
             "If-Match and If-None-Match."
         )

@@ -1,7 +1,7 @@
 """Verifies a request body against the digests that the client sent.
 
 A mismatch fails the final read, so nothing is stored. `check_digests` parses the REST headers; the
-S3 API builds its own `Claim`s.
+S3 API builds its own `DigestClaim`s.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest
 from dynamo.runtime.byte_source import ByteSource
-from dynamo.runtime.worker_threads import LARGE_BYTES, Run
+from dynamo.runtime.worker_threads import LARGE_BYTES, Executor
 
-UNSIGNED = b"UNSIGNED-PAYLOAD"
+UNSIGNED_PAYLOAD = b"UNSIGNED-PAYLOAD"
 """The X-Amz-Content-SHA256 value for an unsigned body."""
 
 _DIGEST = re.compile(r"\s*([A-Za-z0-9-]+)=(:?)([A-Za-z0-9+/=]*)\2\s*")
-_SIZES = {"md5": 16, "sha256": 32}
-_LISTED = {"md5": "md5", "sha-256": "sha256"}
+_DIGEST_SIZES = {"md5": 16, "sha256": 32}
+_ALGORITHMS = {"md5": "md5", "sha-256": "sha256"}
 """Maps algorithm names in Digest headers to `hashlib` names."""
 _PLAIN_DIGESTS = (
     (b"content-md5", "md5", False),
@@ -44,12 +44,12 @@ class Checksum(Protocol):
     def digest(self) -> bytes: ...
 
 
-class Claim(msgspec.Struct, frozen=True):
+class DigestClaim(msgspec.Struct, frozen=True):
     """A digest that the client declared for the body."""
 
     algorithm: str
     digest: bytes
-    refusal: Callable[[Claim, bytes], Exception]
+    make_error: Callable[[DigestClaim, bytes], Exception]
     """Builds the mismatch error from this claim and the actual digest."""
 
 
@@ -59,9 +59,9 @@ class CheckedBody:
     def __init__(
         self,
         source: ByteSource,
-        claims: Sequence[Claim],
+        claims: Sequence[DigestClaim],
         checksums: Mapping[str, Checksum] = {},
-        in_thread: Run | None = None,
+        in_thread: Executor | None = None,
     ) -> None:
         """`checksums` supplies hash objects by algorithm; other claims use `hashlib`. `in_thread`
         offloads the hashing of large reads."""
@@ -69,43 +69,45 @@ class CheckedBody:
         self._source = source
         self._claims = claims
         self._in_thread = in_thread
-        self._running = dict(checksums)
+        self._checksums = dict(checksums)
         for claim in claims:
-            if claim.algorithm not in self._running:
-                self._running[claim.algorithm] = hashlib.new(claim.algorithm, usedforsecurity=False)
-        self._pending: Deferred[None] | None = None
+            if claim.algorithm not in self._checksums:
+                self._checksums[claim.algorithm] = hashlib.new(
+                    claim.algorithm, usedforsecurity=False
+                )
+        self._pending_update: Deferred[None] | None = None
         """The hash update running in a worker thread, if any."""
 
     async def read(self, size: int) -> bytes:
         """Read up to `size` bytes. At the end of the body, raise if a digest does not match."""
         data = await self._source.read(size)
-        if self._pending is not None:
+        if self._pending_update is not None:
             await self._wait_for_thread()
         if self._in_thread is not None and len(data) >= LARGE_BYTES:
             # Hash in parallel with the caller's processing.
-            self._pending = self._in_thread(lambda: self._update(data))
+            self._pending_update = self._in_thread(lambda: self._update(data))
         else:
             self._update(data)
         if len(data) < size:
-            if self._pending is not None:
+            if self._pending_update is not None:
                 await self._wait_for_thread()
             for claim in self.claims():
-                actual = self._running[claim.algorithm].digest()
+                actual = self._checksums[claim.algorithm].digest()
                 if actual != claim.digest:
-                    raise claim.refusal(claim, actual)
+                    raise claim.make_error(claim, actual)
         return data
 
-    def claims(self) -> Iterable[Claim]:
+    def claims(self) -> Iterable[DigestClaim]:
         """Return the digests to verify. Called after the whole body has been read."""
         return self._claims
 
     async def _wait_for_thread(self) -> None:
-        update, self._pending = self._pending, None
+        update, self._pending_update = self._pending_update, None
         assert update is not None
         await update
 
     def _update(self, data: bytes) -> None:
-        for checksum in self._running.values():
+        for checksum in self._checksums.values():
             checksum.update(data)
 
 
@@ -122,14 +124,17 @@ def decode_digest(encoded: bytes | str, size: int, *, is_hex: bool = False) -> b
 def check_signed(body: ByteSource, fields: Mapping[bytes, bytes]) -> ByteSource:
     """Wrap a body so that it is verified against the signed X-Amz-Content-SHA256."""
     name = b"x-amz-content-sha256"
-    encoded = fields.get(name, UNSIGNED)
-    if encoded == UNSIGNED:
+    encoded = fields.get(name, UNSIGNED_PAYLOAD)
+    if encoded == UNSIGNED_PAYLOAD:
         return body
-    return CheckedBody(body, [Claim("sha256", _decode(encoded, True, "sha256", name), _not_signed)])
+    return CheckedBody(
+        body,
+        [DigestClaim("sha256", _require_digest(encoded, True, "sha256", name), _signature_error)],
+    )
 
 
 def check_digests(
-    body: ByteSource, fields: Mapping[bytes, bytes], in_thread: Run | None = None
+    body: ByteSource, fields: Mapping[bytes, bytes], in_thread: Executor | None = None
 ) -> ByteSource:
     """Wrap a body so that all digest headers are verified. Raise `BadRequest` if they conflict."""
     if _DIGEST_HEADERS.isdisjoint(fields):
@@ -137,22 +142,22 @@ def check_digests(
     digests: dict[str, bytes] = {}
     for name, algorithm, is_hex in _PLAIN_DIGESTS:
         encoded = fields.get(name)
-        if encoded is not None and encoded != UNSIGNED:
-            _claim(digests, algorithm, _decode(encoded, is_hex, algorithm, name), name)
+        if encoded is not None and encoded != UNSIGNED_PAYLOAD:
+            _add_digest(digests, algorithm, _require_digest(encoded, is_hex, algorithm, name), name)
     for name in _DIGEST_LISTS:
         if name in fields:
             _read_digest_list(digests, name, fields[name].decode("latin-1"))
-    claims = [Claim(name, digests[name], _mismatch) for name in sorted(digests)]
+    claims = [DigestClaim(name, digests[name], _mismatch_error) for name in sorted(digests)]
     return CheckedBody(body, claims, in_thread=in_thread)
 
 
-def _not_signed(claim: Claim, actual: bytes) -> BadRequest:
+def _signature_error(claim: DigestClaim, actual: bytes) -> BadRequest:
     return BadRequest(
         "digest_mismatch", "The body is not the one that was signed. Nothing was changed."
     )
 
 
-def _mismatch(claim: Claim, actual: bytes) -> BadRequest:
+def _mismatch_error(claim: DigestClaim, actual: bytes) -> BadRequest:
     return BadRequest(
         "digest_mismatch",
         f"The body's {claim.algorithm.upper()} is {actual.hex()}, "
@@ -168,31 +173,34 @@ def _read_digest_list(digests: dict[str, bytes], name: bytes, header: str) -> No
     has_digest = False
     for item in header.split(","):
         match = _DIGEST.fullmatch(item)
-        if match is not None and (algorithm := _LISTED.get(match[1].lower())):
+        if match is not None and (algorithm := _ALGORITHMS.get(match[1].lower())):
             has_digest = True
-            digest = _decode(match[3].encode(), False, algorithm, name)
-            _claim(digests, algorithm, digest, name)
+            digest = _require_digest(match[3].encode(), False, algorithm, name)
+            _add_digest(digests, algorithm, digest, name)
     if not has_digest:
-        raise BadRequest("bad_digest", f"{title_of(name)} has no sha-256 or md5 digest.")
+        raise BadRequest("bad_digest", f"{format_header_name(name)} has no sha-256 or md5 digest.")
 
 
-def _claim(digests: dict[str, bytes], algorithm: str, digest: bytes, name: bytes) -> None:
+def _add_digest(digests: dict[str, bytes], algorithm: str, digest: bytes, name: bytes) -> None:
     """Record the digest from header `name`. Raise `BadRequest` if it conflicts with another."""
     if digests.setdefault(algorithm, digest) != digest:
-        raise BadRequest("digest_mismatch", f"{title_of(name)} contradicts another digest.")
+        raise BadRequest(
+            "digest_mismatch", f"{format_header_name(name)} contradicts another digest."
+        )
 
 
-def _decode(encoded: bytes, is_hex: bool, algorithm: str, name: bytes) -> bytes:
-    size = _SIZES[algorithm]
+def _require_digest(encoded: bytes, is_hex: bool, algorithm: str, name: bytes) -> bytes:
+    size = _DIGEST_SIZES[algorithm]
     digest = decode_digest(encoded, size, is_hex=is_hex)
     if digest is None:
         raise BadRequest(
-            "bad_digest", f"{title_of(name)} must be a digest of {size} bytes, encoded as text."
+            "bad_digest",
+            f"{format_header_name(name)} must be a digest of {size} bytes, encoded as text.",
         )
     return digest
 
 
-def title_of(name: bytes) -> str:
+def format_header_name(name: bytes) -> str:
     """Return a header name in its conventional capitalization, such as Content-MD5."""
     title = name.strip().decode("latin-1").title()
     return title.replace("Md5", "MD5").replace("Sha256", "SHA256")

@@ -15,12 +15,18 @@ from dynamo.errors import BadRequest
 from dynamo.http.browser_guard import require_json
 from dynamo.http.request import Request
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
-from dynamo.rest.write_headers import read_small, reject_unsupported_headers
+from dynamo.rest.write_headers import read_small_body, reject_unsupported_headers
 from dynamo.text.decoding import decode_text, has_variable, parse_json
-from dynamo.text.values import Misread, describe_type, join_path, list_choices, read_values
+from dynamo.text.values import (
+    MalformedQuantity,
+    describe_type,
+    join_path,
+    list_choices,
+    read_values,
+)
 
 BODY_BYTES_MAX = 4096
-SHOWN_CHARS_MAX = 60
+EXCERPT_CHARS_MAX = 60
 T = TypeVar("T")
 
 _list_fields: Callable[[Any], tuple[msgspec.structs.FieldInfo, ...]] = cache(msgspec.structs.fields)
@@ -43,7 +49,7 @@ async def read_json(
     bytes_max: int = BODY_BYTES_MAX,
     *,
     code: str = "bad_body",
-    what: str = "body",
+    label: str = "body",
 ) -> T:
     """Decode the JSON body into the struct `body_type`. An empty body yields the defaults.
 
@@ -51,7 +57,7 @@ async def read_json(
     """
     read_query(request, NO_PARAMETERS)
     reject_unsupported_headers(request.head.fields)
-    body = await read_small(request, bytes_max, what)
+    body = await read_small_body(request, bytes_max, label)
     request.access.confirm()
     if body:
         require_json(request.head.fields)
@@ -67,14 +73,14 @@ def decode_body(body: bytes, body_type: type[T], code: str = "bad_body") -> T:
         return msgspec.json.decode(body or b"{}", type=body_type)
     try:
         document = read_values(_parse_object(body), describe_type(body_type))
-    except Misread as error:
-        raise BadRequest(code, f"{error.path}: {_shown(error.value)} {error}.") from None
+    except MalformedQuantity as error:
+        raise BadRequest(code, f"{error.path}: {_format_value(error.value)} {error}.") from None
     except ValueError as error:
         raise BadRequest(code, f"The body is not a JSON object. It {error}.") from None
     try:
         return msgspec.convert(document, body_type)
     except msgspec.ValidationError:
-        raise BadRequest(code, _find_mistake(document, body_type)) from None
+        raise BadRequest(code, _describe_error(document, body_type)) from None
 
 
 def _parse_object(body: bytes) -> dict[str, Any]:
@@ -89,26 +95,28 @@ def _parse_object(body: bytes) -> dict[str, Any]:
         raise ValueError("has NaN, Infinity or an unpaired surrogate; give another value") from None
 
 
-def _find_mistake(value: object, annotation: Any, path: str = "") -> str:
+def _describe_error(value: object, annotation: Any, path: str = "") -> str:
     """Describe the first validation error in a value."""
     type_info = describe_type(annotation)
     for choice, _ in list_choices(type_info):
         if isinstance(value, dict) and isinstance(choice, inspect.StructType):
-            if message := _find_in_fields(value, choice.cls, path):
+            if message := _describe_field_error(value, choice.cls, path):
                 return message
         elif isinstance(value, list) and isinstance(choice, inspect.CollectionType):
             item_type = choice.item_type
             for index, element in enumerate(value):
                 if not (isinstance(element, dict) and isinstance(item_type, inspect.StructType)):
                     break
-                if message := _find_in_fields(element, item_type.cls, f"{path}[{index}]"):
+                if message := _describe_field_error(element, item_type.cls, f"{path}[{index}]"):
                     return message
     if isinstance(value, str) and has_variable(value):
-        return f"{path}: {_shown(value)} has an unexpanded variable; write its value."
-    return f"{path or 'The body'} cannot be {_shown(value)}. Give {_describe(type_info)}."
+        return f"{path}: {_format_value(value)} has an unexpanded variable; write its value."
+    return (
+        f"{path or 'The body'} cannot be {_format_value(value)}. Give {_format_choices(type_info)}."
+    )
 
 
-def _find_in_fields(document: dict[str, Any], struct: type[Any], path: str) -> str:
+def _describe_field_error(document: dict[str, Any], struct: type[Any], path: str) -> str:
     """Describe the first invalid, unknown or missing field of an object, or return ""."""
     fields = {field.encode_name: field for field in _list_fields(struct)}
     for name, value in document.items():
@@ -119,41 +127,45 @@ def _find_in_fields(document: dict[str, Any], struct: type[Any], path: str) -> s
                 if suggestions
                 else f"Valid fields: {', '.join(fields)}."
             )
-            return f"There is no field {_shown(join_path(path, name))}. {advice}"
+            return f"There is no field {_format_value(join_path(path, name))}. {advice}"
         try:
             msgspec.convert(value, fields[name].type)
         except msgspec.ValidationError:
-            return _find_mistake(value, fields[name].type, join_path(path, name))
+            return _describe_error(value, fields[name].type, join_path(path, name))
     for name, field in fields.items():
         if field.required and name not in document:
-            expected = _describe(describe_type(field.type))
+            expected = _format_choices(describe_type(field.type))
             return f"The field {join_path(path, name)} is missing. Give {expected}."
     return ""
 
 
-def _shown(value: object) -> str:
+def _format_value(value: object) -> str:
     if isinstance(value, list | dict):
         return "a list" if isinstance(value, list) else "an object"
     text = msgspec.json.encode(value).decode()
-    return text if len(text) <= SHOWN_CHARS_MAX else f"{text[:SHOWN_CHARS_MAX]}..."
+    return text if len(text) <= EXCERPT_CHARS_MAX else f"{text[:EXCERPT_CHARS_MAX]}..."
 
 
-def _describe(type_info: inspect.Type) -> str:
+def _format_choices(type_info: inspect.Type) -> str:
     """Describe the valid values of a type, for error messages."""
-    *choices, last_choice = _choices(type_info)
+    *choices, last_choice = _list_valid_values(type_info)
     return f"{', '.join(choices)} or {last_choice}" if choices else last_choice
 
 
-def _choices(type_info: inspect.Type) -> list[str]:
+def _list_valid_values(type_info: inspect.Type) -> list[str]:
     match type_info:
         case inspect.Metadata(extra_json_schema={"description": description}):
             return [description]
         case inspect.Metadata():
-            return _choices(type_info.type)
+            return _list_valid_values(type_info.type)
         case inspect.UnionType():
-            return [choice for member_type in type_info.types for choice in _choices(member_type)]
+            return [
+                choice
+                for member_type in type_info.types
+                for choice in _list_valid_values(member_type)
+            ]
         case inspect.LiteralType():
-            return [_shown(value) for value in type_info.values]
+            return [_format_value(value) for value in type_info.values]
         case inspect.IntType(ge=int(), le=int()):
             return [f"a whole number from {type_info.ge} to {type_info.le}"]
         case inspect.IntType(ge=int()):

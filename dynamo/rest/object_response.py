@@ -15,31 +15,35 @@ from wsgiref.handlers import format_date_time
 import msgspec
 
 from dynamo.errors import MissingChunks, PreconditionFailed, QuorumNotMet
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, Returned, about
+from dynamo.http.route_description import ParameterTypes, ResponseSpec, documented
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX, KEY_META, SYSTEM_META_PREFIX
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
-from dynamo.rest.conditional_requests import OF_READS, evaluate, unquote_star
+from dynamo.rest.conditional_requests import (
+    READ_PRECONDITIONS,
+    evaluate_preconditions,
+    unquote_star,
+)
 from dynamo.rest.contexts import context_token
-from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
-from dynamo.rest.ranges import RangeNotSatisfiable, applies, parse_range
-from dynamo.rest.write_headers import STORED
+from dynamo.rest.parameters import ETAG_HEADER, IF_NONE_MATCH_HEADER, NOT_MODIFIED
+from dynamo.rest.ranges import RangeNotSatisfiable, matches_if_range, parse_range
+from dynamo.rest.write_headers import STORED_HEADERS
 from dynamo.text.quantities import DAY_S
 
-UNTYPED = "application/octet-stream"
+OCTET_STREAM = "application/octet-stream"
 
 READ_ATTEMPTS_MAX = 3
 """Maximum read attempts for a file that is being overwritten concurrently."""
 
 _META_PREFIX = b"X-Dynamo-Meta-"
-_WITH_304 = (b"Cache-Control", b"Expires", b"X-Amz-Version-Id")
+_NOT_MODIFIED_HEADERS = (b"Cache-Control", b"Expires", b"X-Amz-Version-Id")
 """Headers to include in a 304 response (RFC 9110 §15.4.5)."""
-_ACCEPTS = (b"Accept-Ranges", b"bytes")
+_ACCEPT_RANGES = (b"Accept-Ranges", b"bytes")
 # These headers stop browsers from running uploaded HTML's scripts in this node's origin.
 NO_SNIFFING = (b"X-Content-Type-Options", b"nosniff")
 SANDBOX = (b"Content-Security-Policy", b"sandbox")
@@ -47,44 +51,48 @@ SANDBOX = (b"Content-Security-Policy", b"sandbox")
 Headers = list[tuple[bytes, bytes]]
 
 Binary = Annotated[str, msgspec.Meta(extra_json_schema={"format": "binary"})]
-ANY_CONTENT = {UNTYPED: Binary, "*/*": Any}
+ANY_CONTENT = {OCTET_STREAM: Binary, "*/*": Any}
 """The OpenAPI body type for file content."""
 
-COORDINATOR: Named = {"X-Dynamo-Coordinator": about(str, "The node that coordinated the request.")}
-NODES: Named = {
-    **COORDINATOR,
-    "X-Dynamo-Replicas": about(str, "The replicas that responded, separated by commas."),
+COORDINATOR_HEADER: ParameterTypes = {
+    "X-Dynamo-Coordinator": documented(str, "The node that coordinated the request.")
 }
-FOUND: Named = {
-    **NODES,
-    "X-Dynamo-Context": about(
+NODE_HEADERS: ParameterTypes = {
+    **COORDINATOR_HEADER,
+    "X-Dynamo-Replicas": documented(str, "The replicas that responded, separated by commas."),
+}
+READ_RESULT_HEADERS: ParameterTypes = {
+    **NODE_HEADERS,
+    "X-Dynamo-Context": documented(
         str, "The causal context. Send it with a write to replace only what you have read."
     ),
 }
-READ_HEADERS: Named = {
-    "Range": about(str, "A single byte range, such as `bytes=0-1023`. Other forms are ignored."),
-    "If-Range": about(str, "Send the whole file unless it has this ETag."),
-    **UNLESS_KNOWN,
-    "If-Match": about(str, "Return 412 unless the ETag is one of these."),
-    "If-Modified-Since": about(str, "Return 304 unless the file is newer than this date."),
-    "If-Unmodified-Since": about(str, "Return 412 if the file is newer than this date."),
+READ_HEADERS: ParameterTypes = {
+    "Range": documented(
+        str, "A single byte range, such as `bytes=0-1023`. Other forms are ignored."
+    ),
+    "If-Range": documented(str, "Send the whole file unless it has this ETag."),
+    **IF_NONE_MATCH_HEADER,
+    "If-Match": documented(str, "Return 412 unless the ETag is one of these."),
+    "If-Modified-Since": documented(str, "Return 304 unless the file is newer than this date."),
+    "If-Unmodified-Since": documented(str, "Return 412 if the file is newer than this date."),
 }
 READ_ERRORS = (PreconditionFailed, RangeNotSatisfiable)
 
 
-def describe_content(extra_headers: Named) -> dict[int, Returned]:
+def describe_content(extra_headers: ParameterTypes) -> dict[int, ResponseSpec]:
     """Return the OpenAPI responses of `serve_version`, with `extra_headers`."""
     headers = {
-        **VERSION_TAG,
-        "Last-Modified": about(str, "The time of the write."),
+        **ETAG_HEADER,
+        "Last-Modified": documented(str, "The time of the write."),
         **extra_headers,
     }
-    range_header = {"Content-Range": about(str, "`bytes FIRST-LAST/SIZE`")}
+    range_header = {"Content-Range": documented(str, "`bytes FIRST-LAST/SIZE`")}
     description = "The file, with the Content-Type and the other headers that were stored with it."
     return {
-        200: Returned(ANY_CONTENT, description, headers),
-        206: Returned(ANY_CONTENT, "The requested byte range.", headers | range_header),
-        304: Returned(None, UNCHANGED.text, headers),
+        200: ResponseSpec(ANY_CONTENT, description, headers),
+        206: ResponseSpec(ANY_CONTENT, "The requested byte range.", headers | range_header),
+        304: ResponseSpec(None, NOT_MODIFIED.description, headers),
     }
 
 
@@ -101,9 +109,9 @@ class ObjectReplaced(MissingChunks):
         )
 
 
-async def serve_despite_replacement(
-    serve: Callable[[], Awaitable[Answer | None]],
-) -> Answer | None:
+async def serve_with_retries(
+    serve: Callable[[], Awaitable[HttpResponse | None]],
+) -> HttpResponse | None:
     """Call `serve` to look up and send a file, retrying if it is overwritten in between."""
     for _ in range(READ_ATTEMPTS_MAX - 1):
         try:
@@ -113,13 +121,13 @@ async def serve_despite_replacement(
     return await serve()
 
 
-class Presentation(msgspec.Struct, frozen=True, kw_only=True):
+class ResponseOverrides(msgspec.Struct, frozen=True, kw_only=True):
     """API-specific overrides for a GET or HEAD response."""
 
     etag: str = ""
     """The ETag to send instead of the stored one."""
 
-    stored: Headers | None = None
+    stored_headers: Headers | None = None
     """The headers to send instead of those that were stored with the file."""
 
     part: tuple[int, int] | None = None
@@ -138,7 +146,7 @@ class Presentation(msgspec.Struct, frozen=True, kw_only=True):
     """The HTTP status for a non-range response."""
 
 
-USUAL = Presentation()
+NO_OVERRIDES = ResponseOverrides()
 
 
 async def serve_version(
@@ -148,15 +156,15 @@ async def serve_version(
     version: Version,
     content_type: str,
     extra_headers: Headers,
-    overrides: Presentation = USUAL,
-) -> Answer | None:
+    overrides: ResponseOverrides = NO_OVERRIDES,
+) -> HttpResponse | None:
     """Answer a GET or HEAD with `version`.
 
     Return None if the response was streamed. Raise `PreconditionFailed`, `RangeNotSatisfiable`, or
     `ObjectReplaced` if the version was replaced before anything was sent.
     """
     etag = f'"{overrides.etag or version.etag}"'
-    stored_headers = overrides.stored
+    stored_headers = overrides.stored_headers
     modified_s = wall_ms_of(version.stamp) // 1000
     last_modified = http_date(modified_s)
     headers = [
@@ -165,10 +173,12 @@ async def serve_version(
         *extra_headers,
     ]
     fields = request.head.fields
-    if not OF_READS.isdisjoint(fields) and _not_modified(request, etag, modified_s):
-        return Answer(304, headers + _for_caches(version, stored_headers))
+    if not READ_PRECONDITIONS.isdisjoint(fields) and _check_preconditions(
+        request, etag, modified_s
+    ):
+        return HttpResponse(304, headers + _select_304_headers(version, stored_headers))
     headers += meta_headers(version) if stored_headers is None else stored_headers
-    headers += ((b"Content-Type", header_value(content_type)), _ACCEPTS, NO_SNIFFING)
+    headers += ((b"Content-Type", header_value(content_type)), _ACCEPT_RANGES, NO_SNIFFING)
     if overrides.is_sandboxed:
         headers.append(SANDBOX)
     start = 0
@@ -176,7 +186,7 @@ async def serve_version(
     status = overrides.status
     byte_range = overrides.part
     has_range = b"range" in fields and (request.method == b"GET" or overrides.head_has_ranges)
-    if has_range and applies(request.header(b"if-range"), etag):
+    if has_range and matches_if_range(request.header(b"if-range"), etag):
         byte_range = parse_range(request.header(b"range") or "", version.size)
     if byte_range is not None:
         start, stop = byte_range
@@ -186,7 +196,7 @@ async def serve_version(
             headers.append((b"Content-Range", content_range))
     if not version.stripped and not version.chunks and KEY_META not in version.meta:
         body = version.body if byte_range is None else version.body[start:stop]
-        return Answer(status, headers, body)
+        return HttpResponse(status, headers, body)
     headers.append((b"Content-Length", b"%d" % (stop - start)))
     if request.method == b"HEAD" or start == stop:
         request.begin(status, headers)
@@ -225,9 +235,9 @@ async def stream_body(
         raise QuorumNotMet("read", 0, 1, "the data read does not match the declared length")
 
 
-def _not_modified(request: Request, etag: str, modified_s: int) -> bool:
+def _check_preconditions(request: Request, etag: str, modified_s: int) -> bool:
     """Evaluate read preconditions: return True for 304, or raise `PreconditionFailed`."""
-    outcome = evaluate(
+    outcome = evaluate_preconditions(
         etag,
         modified_s,
         if_match=unquote_star(request.header(b"if-match")),
@@ -240,12 +250,12 @@ def _not_modified(request: Request, etag: str, modified_s: int) -> bool:
     return outcome == "not_modified"
 
 
-def _for_caches(version: Version, stored_headers: Headers | None) -> Headers:
+def _select_304_headers(version: Version, stored_headers: Headers | None) -> Headers:
     """Select the stored headers for a 304. `stored_headers` overrides the version's own."""
     return [
         (name, value)
         for name, value in (meta_headers(version) if stored_headers is None else stored_headers)
-        if name in _WITH_304 or name.startswith(_META_PREFIX)
+        if name in _NOT_MODIFIED_HEADERS or name.startswith(_META_PREFIX)
     ]
 
 
@@ -256,11 +266,11 @@ def meta_headers(version: Version, prefix: bytes = _META_PREFIX) -> Headers:
         if not name.startswith(HTTP_HEADER_PREFIX):
             headers.append((prefix + name.encode(), header_value(value)))
         elif not name.startswith(SYSTEM_META_PREFIX):
-            headers.append((STORED[name[1:].encode()], header_value(value)))
+            headers.append((STORED_HEADERS[name[1:].encode()], header_value(value)))
     return headers
 
 
-def found_headers(coordinator: Coordinator, read_result: ReadResult) -> Headers:
+def read_result_headers(coordinator: Coordinator, read_result: ReadResult) -> Headers:
     """Return the coordinator, replica and causal context headers of a read."""
     return [
         *node_headers(read_result.coordinator, read_result.replicas),
@@ -283,11 +293,11 @@ def http_date(seconds: int) -> str:
     This runs on every GET, and is several times faster than Python's or Werkzeug's formatter.
     """
     day, second = divmod(seconds, DAY_S)
-    return f"{_date(day)} {second // 3600:02}:{second // 60 % 60:02}:{second % 60:02} GMT"
+    return f"{_format_day(day)} {second // 3600:02}:{second // 60 % 60:02}:{second % 60:02} GMT"
 
 
 @lru_cache(maxsize=1000)
-def _date(day: int) -> str:
+def _format_day(day: int) -> str:
     return format_date_time(day * DAY_S)[: len("Sun, 06 Nov 1994")]
 
 

@@ -18,7 +18,7 @@ from dynamo.errors import BadRequest
 from dynamo.http.query import Parameters, count_parameters, parse_query
 from dynamo.http.request import Request
 from dynamo.http.retries import BALANCER_KEY_PREFIX, may_be_resent
-from dynamo.http.route_description import Named, Returned, about
+from dynamo.http.route_description import ParameterTypes, ResponseSpec, documented
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
 from dynamo.kernel.model.names import BUCKET_BYTES_MAX, KEY_BYTES_MAX
 from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES
@@ -48,45 +48,52 @@ FileName = Annotated[
         pattern=r"^[^\x00]+$",
     ),
 ]
-Copies = Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
-Moment = Annotated[str, Meta(extra_json_schema={"format": "date-time"})]
+ReplicaCountParam = Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
+Timestamp = Annotated[str, Meta(extra_json_schema={"format": "date-time"})]
 """An RFC 3339 timestamp in a response."""
 
-NO_PARAMETERS: Named = {}
-READ_OPTIONS: Named = {
-    "n": about(Copies, "The replication factor. Each option defaults to the bucket's setting."),
-    "r": about(
-        Copies | Literal["quorum"],
+NO_PARAMETERS: ParameterTypes = {}
+READ_OPTIONS: ParameterTypes = {
+    "n": documented(
+        ReplicaCountParam, "The replication factor. Each option defaults to the bucket's setting."
+    ),
+    "r": documented(
+        ReplicaCountParam | Literal["quorum"],
         "The read quorum: replicas that must respond. `quorum` is a majority.",
     ),
-    "quorum": about(
+    "quorum": documented(
         Literal["sloppy", "strict"],
         "`strict` counts only the key's owners; `sloppy` also counts fallback nodes.",
     ),
-    "timeout": about(float, "Seconds to wait for the replicas.", gt=0, le=TIMEOUT_SECONDS_MAX),
+    "timeout": documented(float, "Seconds to wait for the replicas.", gt=0, le=TIMEOUT_SECONDS_MAX),
 }
-WRITE_OPTIONS: Named = {
+WRITE_OPTIONS: ParameterTypes = {
     **READ_OPTIONS,
-    "w": about(
-        Copies | Literal["quorum"], "The write quorum: replicas that must have the write on disk."
+    "w": documented(
+        ReplicaCountParam | Literal["quorum"],
+        "The write quorum: replicas that must have the write on disk.",
     ),
 }
-PREFIX: Named = {"prefix": about(str, "List only names with this prefix.")}
-PAGE_LIMIT: Named = {
-    "limit": about(int, "Maximum number of entries per page, capped at 1000.", ge=1, lt=10**9)
+PREFIX_PARAMETER: ParameterTypes = {"prefix": documented(str, "List only names with this prefix.")}
+PAGE_LIMIT: ParameterTypes = {
+    "limit": documented(int, "Maximum number of entries per page, capped at 1000.", ge=1, lt=10**9)
 }
 
-RETRY: Named = {
-    "Idempotency-Key": about(
+IDEMPOTENCY_HEADER: ParameterTypes = {
+    "Idempotency-Key": documented(
         str,
         "A unique string, reused for each retry of a request, so that it takes effect only once.",
         min_length=1,
         max_length=IDEMPOTENCY_KEY_CHARS_MAX,
     )
 }
-UNLESS_KNOWN: Named = {"If-None-Match": about(str, "Return 304 if the ETag is one of these.")}
-VERSION_TAG: Named = {"ETag": about(str, "A quoted string that changes with the content.")}
-UNCHANGED = Returned(None, "The client has this content already.", VERSION_TAG)
+IF_NONE_MATCH_HEADER: ParameterTypes = {
+    "If-None-Match": documented(str, "Return 304 if the ETag is one of these.")
+}
+ETAG_HEADER: ParameterTypes = {
+    "ETag": documented(str, "A quoted string that changes with the content.")
+}
+NOT_MODIFIED = ResponseSpec(None, "The client has this content already.", ETAG_HEADER)
 
 _DEFAULTS = RequestOptions()
 _S3_OPTION = re.compile("x-amz-(acl|grant|server-side|object-lock|copy|if-|tagging|meta)", re.I)
@@ -118,17 +125,19 @@ def read_query(request: Request, allowed: Collection[str]) -> dict[str, str]:
             name = raw_name.decode()
             value = raw_value.decode()
         except UnicodeDecodeError:
-            raise _bad("The query is not valid UTF-8.") from None
+            raise _parameter_error("The query is not valid UTF-8.") from None
         if is_presigned and name.startswith("X-Amz-") and not _is_s3_option(request, name, value):
             continue  # Part of a presigned URL's signature, which was already verified.
         if name not in allowed:
             allowed_names = ", ".join(sorted(allowed)) or "none"
-            raise _bad(f"There is no parameter {name!r} here. The parameters are: {allowed_names}.")
+            raise _parameter_error(
+                f"There is no parameter {name!r} here. The parameters are: {allowed_names}."
+            )
         if name in params:
-            raise _bad(f"The parameter {name!r} is given twice.")
+            raise _parameter_error(f"The parameter {name!r} is given twice.")
         if "\0" in value:
             # A NUL in a prefix would expose internal records.
-            raise _bad(f"The parameter {name!r} must not contain a NUL character.")
+            raise _parameter_error(f"The parameter {name!r} must not contain a NUL character.")
         params[name] = value
     return params
 
@@ -148,17 +157,17 @@ def read_options(params: Mapping[str, str]) -> RequestOptions:
         return _DEFAULTS
     return RequestOptions(
         n=None if "n" not in params else read_count("n", params["n"], REPLICAS_MAX),
-        r=_quorum_size(params, "r"),
-        w=_quorum_size(params, "w"),
-        quorum=_quorum_kind(params),
-        timeout=_timeout(params),
+        r=_read_quorum_size(params, "r"),
+        w=_read_quorum_size(params, "w"),
+        quorum=_read_quorum_kind(params),
+        timeout=_read_timeout(params),
     )
 
 
 def read_count(name: str, text: str, maximum: int) -> int:
     """Parse the parameter `name` as an integer from 1 to `maximum`."""
     if _NUMBER.fullmatch(text) is None or not 1 <= int(text) <= maximum:
-        raise _bad(f"{name} must be a whole number from 1 to {maximum}.")
+        raise _parameter_error(f"{name} must be a whole number from 1 to {maximum}.")
     return int(text)
 
 
@@ -193,14 +202,14 @@ def read_attempt(request: Request, scope: bytes = b"") -> Attempt | None:
     )
 
 
-def _quorum_size(params: Mapping[str, str], name: str) -> int | Literal["quorum"] | None:
+def _read_quorum_size(params: Mapping[str, str], name: str) -> int | Literal["quorum"] | None:
     text = params.get(name)
     if text is None:
         return None
     return "quorum" if text == "quorum" else read_count(name, text, REPLICAS_MAX)
 
 
-def _quorum_kind(params: Mapping[str, str]) -> Literal["sloppy", "strict"] | None:
+def _read_quorum_kind(params: Mapping[str, str]) -> Literal["sloppy", "strict"] | None:
     text = params.get("quorum")
     if text is None:
         return None
@@ -208,18 +217,20 @@ def _quorum_kind(params: Mapping[str, str]) -> Literal["sloppy", "strict"] | Non
         return "sloppy"
     if text == "strict":
         return "strict"
-    raise _bad("quorum must be sloppy or strict.")
+    raise _parameter_error("quorum must be sloppy or strict.")
 
 
-def _timeout(params: Mapping[str, str]) -> float | None:
+def _read_timeout(params: Mapping[str, str]) -> float | None:
     text = params.get("timeout")
     if text is None:
         return None
     seconds = float(text) if SECONDS.fullmatch(text) else math.nan
     if not 0 < seconds <= TIMEOUT_SECONDS_MAX:
-        raise _bad(f"timeout must be a number of seconds above 0, at most {TIMEOUT_SECONDS_MAX}.")
+        raise _parameter_error(
+            f"timeout must be a number of seconds above 0, at most {TIMEOUT_SECONDS_MAX}."
+        )
     return seconds
 
 
-def _bad(detail: str) -> BadRequest:
+def _parameter_error(detail: str) -> BadRequest:
     return BadRequest("bad_parameter", detail)

@@ -56,7 +56,7 @@ class ClientPermissions(Identity):
         """Return the key that owns a bucket which this client creates, "" for none."""
         return self.key_id
 
-    def require_stored(self, bucket: str, key: str, version: Version) -> None:
+    def require_version_readable(self, bucket: str, key: str, version: Version) -> None:
         """Require permission to read a version, taking its own ACL and tags into account."""
 
     async def require_readable(self, bucket: str, key: str, version_id: str = "") -> None:
@@ -69,12 +69,12 @@ class ClientPermissions(Identity):
     def reject_denied(self, action: str, bucket: str) -> None:
         """Enforce a policy's Deny of an action for which the route needs no permission."""
 
-    def guard_of(self, bucket: str, key: str) -> Guard | None:
+    def write_guard(self, bucket: str, key: str) -> Guard | None:
         """Return the precondition, if any, that stops a write from replacing another user's
         file."""
         return None
 
-    def sees(self, bucket: Bucket) -> bool:
+    def can_see(self, bucket: Bucket) -> bool:
         """Return True if the client may know that a bucket exists."""
         return True
 
@@ -83,8 +83,8 @@ class ClientPermissions(Identity):
         return True
 
 
-_EVERYTHING = ClientPermissions()
+_ALLOW_ALL = ClientPermissions()
 
 
 def permissions_of(request: Request) -> ClientPermissions:
-    return _EVERYTHING if request.access is EVERYBODY else cast("ClientPermissions", request.access)
+    return _ALLOW_ALL if request.access is EVERYBODY else cast("ClientPermissions", request.access)

@@ -13,7 +13,7 @@ import re
 
 from dynamo.errors import CallersFault
 
-_SINGLE = re.compile(r"bytes=[ \t]*(\d*)-(\d*)[ \t]*", re.ASCII | re.IGNORECASE)
+_SINGLE_RANGE = re.compile(r"bytes=[ \t]*(\d*)-(\d*)[ \t]*", re.ASCII | re.IGNORECASE)
 _DIGITS_MAX = 18
 """Longer numbers exceed any file size, and would be slow to parse."""
 
@@ -35,10 +35,10 @@ def parse_range(header: str, size: int) -> tuple[int, int] | None:
 
     Raise `RangeNotSatisfiable` if the range is outside the file.
     """
-    match = _SINGLE.fullmatch(header)
+    match = _SINGLE_RANGE.fullmatch(header)
     if match is None:
         return None
-    first_byte, last_byte = map(_number, match.groups())
+    first_byte, last_byte = map(_parse_offset, match.groups())
     if first_byte is None and last_byte is not None:
         start = max(0, size - last_byte)  # `bytes=-N` are the last N bytes.
         stop = size
@@ -52,7 +52,7 @@ def parse_range(header: str, size: int) -> tuple[int, int] | None:
     return start, stop
 
 
-def applies(if_range: str | None, etag: str) -> bool:
+def matches_if_range(if_range: str | None, etag: str) -> bool:
     """Return True if `If-Range` is absent or matches the ETag (RFC 9110 §13.1.5).
 
     Dates never match, because a file can change twice in a second (§8.8.2.2).
@@ -60,7 +60,7 @@ def applies(if_range: str | None, etag: str) -> bool:
     return if_range is None or if_range == etag
 
 
-def _number(digits: str) -> int | None:
+def _parse_offset(digits: str) -> int | None:
     if not digits:
         return None
     return int(digits) if len(digits) <= _DIGITS_MAX else 10**_DIGITS_MAX

@@ -12,7 +12,7 @@ import msgspec
 from werkzeug.http import parse_accept_header
 
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, about
+from dynamo.http.route_description import ParameterTypes, documented
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.hosts import host_of
@@ -23,20 +23,22 @@ from dynamo.kernel.model.record import Version
 from dynamo.rest.contexts import context_token
 from dynamo.rest.object_response import (
     NO_SNIFFING,
+    OCTET_STREAM,
     SANDBOX,
-    UNTYPED,
     Headers,
     header_value,
     http_date,
     meta_headers,
     stream_body,
 )
-from dynamo.rest.parameters import Moment
+from dynamo.rest.parameters import Timestamp
 from dynamo.rest.permissions import permissions_of
 from dynamo.text.timestamps import timestamp
 
-MIXED = "multipart/mixed"
-SIBLING_COUNT: Named = {"X-Dynamo-Siblings": about(int, "The number of siblings, if above 1.")}
+MULTIPART_MIXED = "multipart/mixed"
+SIBLING_COUNT: ParameterTypes = {
+    "X-Dynamo-Siblings": documented(int, "The number of siblings, if above 1.")
+}
 
 _BUFFER_BYTES = 64 * 1024
 """Small parts are sent together. An error before the first write still gets a proper status."""
@@ -49,7 +51,7 @@ class SiblingJson(msgspec.Struct):
     """The sibling's ID. Pass it as `?version=` under /v1 to get the content."""
 
     node: str
-    modified: Moment
+    modified: Timestamp
     size: int
     etag: str
     clock: dict[str, int]
@@ -95,7 +97,7 @@ def is_multipart_preferred(request: Request) -> bool:
     """Return True if Accept names multipart/mixed, and does not rank JSON higher."""
     media_ranges = parse_accept_header(request.header(b"accept"))
     quality = {media_type.partition(";")[0].lower(): weight for media_type, weight in media_ranges}
-    return 0 < quality.get(MIXED, 0) >= quality.get("application/json", 0)
+    return 0 < quality.get(MULTIPART_MIXED, 0) >= quality.get("application/json", 0)
 
 
 async def serve_multipart(
@@ -104,16 +106,18 @@ async def serve_multipart(
     """Stream all siblings, newest first, as one response with status 300 (RFC 2046 §5.1)."""
     versions = read_result.record.siblings()
     for version in versions:
-        permissions_of(request).require_stored(read_result.bucket.name, read_result.key, version)
+        permissions_of(request).require_version_readable(
+            read_result.bucket.name, read_result.key, version
+        )
     # No sibling can contain the boundary, because it depends on the digests of all of them.
     seed = context_token(coordinator, read_result) + "".join(version.etag for version in versions)
     boundary = blake2b(seed.encode(), digest_size=20).hexdigest().encode()
-    parts = [(_part_head(boundary, version), version) for version in versions]
+    parts = [(_format_part_head(boundary, version), version) for version in versions]
     closing_boundary = b"--%b--\r\n" % boundary
     size = sum(len(head) + version.size + 2 for head, version in parts) + len(closing_boundary)
     headers = [
         *extra_headers,
-        (b"Content-Type", b"%b; boundary=%b" % (MIXED.encode(), boundary)),
+        (b"Content-Type", b"%b; boundary=%b" % (MULTIPART_MIXED.encode(), boundary)),
         (b"Content-Length", b"%d" % size),
         NO_SNIFFING,
         SANDBOX,
@@ -122,11 +126,15 @@ async def serve_multipart(
         request.begin(300, headers)
     else:
         await stream_body(
-            request, 300, headers, _body(coordinator, read_result, parts, closing_boundary), size
+            request,
+            300,
+            headers,
+            _stream_parts(coordinator, read_result, parts, closing_boundary),
+            size,
         )
 
 
-async def _body(
+async def _stream_parts(
     coordinator: Coordinator,
     read_result: ReadResult,
     parts: list[tuple[bytes, Version]],
@@ -147,9 +155,9 @@ async def _body(
     yield buffer + closing_boundary
 
 
-def _part_head(boundary: bytes, version: Version) -> bytes:
+def _format_part_head(boundary: bytes, version: Version) -> bytes:
     headers = [
-        (b"Content-Type", header_value(version.content_type or UNTYPED)),
+        (b"Content-Type", header_value(version.content_type or OCTET_STREAM)),
         (b"Content-Length", b"%d" % version.size),
         (b"ETag", b'"%b"' % version.etag.encode()),
         (b"Last-Modified", http_date(wall_ms_of(version.stamp) // 1000).encode()),

@@ -17,23 +17,23 @@ import re
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 
-from dynamo.errors import BadRequest, NotOffered, TooLarge
+from dynamo.errors import BadRequest, TooLarge, UnsupportedFeature
 from dynamo.http.request import Request
 from dynamo.http.request_body import read_all
-from dynamo.http.route_description import Named, about
+from dynamo.http.route_description import ParameterTypes, documented
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX
 from dynamo.rest.conditional_requests import reject_unsupported_conditions
-from dynamo.rest.digests import check_digests, check_signed, title_of
+from dynamo.rest.digests import check_digests, check_signed, format_header_name
 from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.worker_threads import Executor
 
 Fields = Mapping[bytes, bytes]
 
 META_BYTES_MAX = 8192
 META_PREFIX = b"x-dynamo-meta-"
 
-STORED = {
+STORED_HEADERS = {
     b"cache-control": b"Cache-Control",
     b"expires": b"Expires",
     b"content-disposition": b"Content-Disposition",
@@ -44,12 +44,14 @@ STORED = {
 
 CONTENT_ENCODING = ":content-encoding"
 
-_CONTENT = frozenset((b"content-type", b"content-length", b"content-location", b"content-id"))
+_HARMLESS_CONTENT_HEADERS = frozenset(
+    (b"content-type", b"content-length", b"content-location", b"content-id")
+)
 """Content-* headers that are allowed and need not be stored. Content-Location concerns only the
 request (RFC 9110 §8.7), and Content-ID only the part of a form."""
-_OBSOLETE = frozenset((b"content-version", b"content-script-type", b"content-style-type"))
+_OBSOLETE_HEADERS = frozenset((b"content-version", b"content-script-type", b"content-style-type"))
 """Obsolete HTTP headers that are safe to ignore."""
-_ANSWERED = frozenset(
+_RESPONSE_HEADERS = frozenset(
     (
         b"content-security-policy",
         b"x-dynamo-coordinator",
@@ -61,7 +63,7 @@ _ANSWERED = frozenset(
 """Response headers, ignored because copy tools echo them in uploads."""
 _PLAIN_TRANSFER = (b"binary", b"8bit", b"7bit")
 
-_CHECKED = frozenset(
+_DIGEST_HEADERS = frozenset(
     (
         b"content-md5",
         b"content-digest",
@@ -73,35 +75,44 @@ _CHECKED = frozenset(
         b"x-amz-checksum-type",
     )
 )
-FILE = frozenset((*STORED, *_CHECKED, META_PREFIX))
+SUPPORTED_ON_PART = frozenset((*STORED_HEADERS, *_DIGEST_HEADERS, META_PREFIX))
 """Headers supported on the file part of a form."""
-CONTEXT = frozenset((b"x-dynamo-context", b"if-match", b"if-none-match"))
+SUPPORTED_ON_DELETE = frozenset((b"x-dynamo-context", b"if-match", b"if-none-match"))
 """Headers supported when deleting a file."""
-PUT = FILE | CONTEXT
+SUPPORTED_ON_PUT = SUPPORTED_ON_PART | SUPPORTED_ON_DELETE
 """Headers supported on the PUT of a file."""
-FORM = frozenset((META_PREFIX,))
+SUPPORTED_ON_FORM = frozenset((META_PREFIX,))
 """Request headers supported on a form upload."""
-NOTHING: frozenset[bytes] = frozenset()
+NO_HEADERS: frozenset[bytes] = frozenset()
 
-CONTEXT_HEADERS: Named = {
-    "X-Dynamo-Context": about(
+CONTEXT_HEADERS: ParameterTypes = {
+    "X-Dynamo-Context": documented(
         str, "The causal context of a read. The write replaces only the siblings that it covers."
     ),
-    "If-Match": about(str, "Only if the file has one of these ETags in quotes. `*`: if it exists."),
-    "If-None-Match": about(str, "Only if the file has none of these ETags. `*`: if it is missing."),
+    "If-Match": documented(
+        str, "Only if the file has one of these ETags in quotes. `*`: if it exists."
+    ),
+    "If-None-Match": documented(
+        str, "Only if the file has none of these ETags. `*`: if it is missing."
+    ),
 }
-"""OpenAPI descriptions of the `CONTEXT` headers."""
-FILE_HEADERS: Named = {
-    **{name.decode(): about(str, "Stored, and returned by a GET.") for name in STORED.values()},
-    "Content-MD5": about(str, "The MD5 that the body must have, in base64."),
-    "X-Dynamo-SHA256": about(
+"""OpenAPI descriptions of the `SUPPORTED_ON_DELETE` headers."""
+FILE_HEADERS: ParameterTypes = {
+    **{
+        name.decode(): documented(str, "Stored, and returned by a GET.")
+        for name in STORED_HEADERS.values()
+    },
+    "Content-MD5": documented(str, "The MD5 that the body must have, in base64."),
+    "X-Dynamo-SHA256": documented(
         str, "The SHA-256 that the body must have, in hex.", pattern="^[0-9a-fA-F]{64}$"
     ),
-    "Content-Digest": about(str, "`sha-256=:BASE64:` or `md5=:BASE64:` of the body (RFC 9530)."),
+    "Content-Digest": documented(
+        str, "`sha-256=:BASE64:` or `md5=:BASE64:` of the body (RFC 9530)."
+    ),
 }
-"""OpenAPI descriptions of the common `FILE` headers."""
+"""OpenAPI descriptions of the common `SUPPORTED_ON_PART` headers."""
 
-_DEMAND = re.compile(
+_SIGNIFICANT_HEADER = re.compile(
     rb"content-|(repr-)?digest\Z|x-dynamo-|x-(http-)?method|x-copy-from|x-delete-(at|after)|x-object-meta-"
     rb"|x-(amz|goog)-(meta|copy|acl|grant|tagging|storage|server-side|object-lock|website|if-"
     rb"|checksum-|metadata|mfa|write-offset|trailer|hash)"
@@ -110,39 +121,42 @@ _DEMAND = re.compile(
 )
 """Matches headers that change a write's meaning, and must be rejected if unsupported."""
 
-_NOT_IN_NAMES = re.compile(rb"[:\x00-\x1f]")
+_FORBIDDEN_NAME_CHARS = re.compile(rb"[:\x00-\x1f]")
 """A colon would let clients forge internal metadata, such as the author."""
 
 
-def reject_unsupported_headers(fields: Fields, supported: frozenset[bytes] = NOTHING) -> None:
+def reject_unsupported_headers(fields: Fields, supported: frozenset[bytes] = NO_HEADERS) -> None:
     """Reject a write with a significant header that is not in `supported`.
 
     An ignored precondition could lose data, and an ignored Content-Encoding makes a file
     unreadable.
     """
     reject_unsupported_conditions(fields, supported)
-    for name in _demands(tuple(fields)):
+    for name in _significant_headers(tuple(fields)):
         if name not in supported:
-            _refuse(name, fields[name], supported)
+            _reject_header(name, fields[name], supported)
     if b"trailer" in fields:
         for name in fields[b"trailer"].lower().split(b","):
-            if name.strip() in STORED or _DEMAND.match(name.strip()):
-                raise NotOffered(
-                    f"{title_of(name)} is not supported as a trailer. Send it before the body."
+            if name.strip() in STORED_HEADERS or _SIGNIFICANT_HEADER.match(name.strip()):
+                raise UnsupportedFeature(
+                    f"{format_header_name(name)} is not supported as a trailer. Send it "
+                    "before the body."
                 )
     is_aws_chunked = fields.get(b"x-amz-content-sha256", b"").startswith(b"STREAMING-")
     if is_aws_chunked or b"aws-chunked" in fields.get(b"content-encoding", b"").lower():
-        raise NotOffered("The encoding aws-chunked is not supported. Send the body as it is.")
+        raise UnsupportedFeature(
+            "The encoding aws-chunked is not supported. Send the body as it is."
+        )
 
 
 @lru_cache(maxsize=100)  # A client sends the same headers with all of its writes.
-def _demands(names: tuple[bytes, ...]) -> tuple[bytes, ...]:
+def _significant_headers(names: tuple[bytes, ...]) -> tuple[bytes, ...]:
     """Return the header names that cannot safely be ignored."""
-    harmless = _CONTENT | _OBSOLETE | _ANSWERED
-    return tuple(name for name in names if _DEMAND.match(name) and name not in harmless)
+    harmless = _HARMLESS_CONTENT_HEADERS | _OBSOLETE_HEADERS | _RESPONSE_HEADERS
+    return tuple(name for name in names if _SIGNIFICANT_HEADER.match(name) and name not in harmless)
 
 
-def _refuse(name: bytes, value: bytes, supported: frozenset[bytes]) -> None:
+def _reject_header(name: bytes, value: bytes, supported: frozenset[bytes]) -> None:
     """Reject an unsupported header, unless it is allowed metadata or a no-op encoding."""
     if META_PREFIX in supported and name.startswith(META_PREFIX):
         return
@@ -150,34 +164,37 @@ def _refuse(name: bytes, value: bytes, supported: frozenset[bytes]) -> None:
         return
     if name.startswith(b"x-dynamo-"):
         titles = [
-            title_of(header) for header in sorted(supported) if header.startswith(b"x-dynamo-")
+            format_header_name(header)
+            for header in sorted(supported)
+            if header.startswith(b"x-dynamo-")
         ]
         title_list = ", ".join(titles).replace("Meta-", "Meta-NAME") or "none"
         raise BadRequest(
-            "bad_header", f"{title_of(name)} is not supported here. Supported are: {title_list}."
+            "bad_header",
+            f"{format_header_name(name)} is not supported here. Supported are: {title_list}.",
         )
     if name == b"content-encoding":
         raise BadRequest(
             "bad_encoding", "Send the body of this request without Content-Encoding.", 415
         )
     advice = ". Send X-Dynamo-Meta-NAME instead" if b"meta-" in name else ""
-    raise NotOffered(f"{title_of(name)} is not supported here{advice}.")
+    raise UnsupportedFeature(f"{format_header_name(name)} is not supported here{advice}.")
 
 
-def read_upload(request: Request, in_thread: Run) -> Upload:
+def read_upload(request: Request, in_thread: Executor) -> Upload:
     """Return the body to store, with the type, metadata and digests from the request's headers."""
     fields = request.head.fields
-    content_type = read_text(fields.get(b"content-type", b""))
+    content_type = decode_stored_header(fields.get(b"content-type", b""))
     if len(content_type) > CONTENT_TYPE_CHARS_MAX:
         raise BadRequest("bad_header", "The Content-Type is too long.")
     body = check_digests(request.body, fields, in_thread)
-    return Upload(body=body, content_type=content_type, meta=read_stored(fields))
+    return Upload(body=body, content_type=content_type, meta=read_stored_headers(fields))
 
 
-def read_stored(fields: Fields) -> dict[str, str]:
+def read_stored_headers(fields: Fields) -> dict[str, str]:
     """Return the headers to store with a file, in the form of `Version.meta`."""
-    meta, size = read_meta(fields, META_PREFIX, read_text)
-    for name in STORED.keys() & fields.keys():
+    meta, size = read_meta(fields, META_PREFIX, decode_stored_header)
+    for name in STORED_HEADERS.keys() & fields.keys():
         size += len(name) + len(fields[name])
     if size > META_BYTES_MAX:
         raise TooLarge("metadata", META_BYTES_MAX)
@@ -186,12 +203,12 @@ def read_stored(fields: Fields) -> dict[str, str]:
     return meta
 
 
-async def read_small(request: Request, limit: int, label: str = "body") -> bytes:
+async def read_small_body(request: Request, limit: int, label: str = "body") -> bytes:
     """Read a small body into memory, and verify its signed hash. Raise `TooLarge` above `limit`."""
     return await read_all(check_signed(request.body, request.head.fields), limit, label)
 
 
-def read_text(value: bytes) -> str:
+def decode_stored_header(value: bytes) -> str:
     """Decode the value of a header that is to be stored. Raise `BadRequest` if it is not UTF-8."""
     try:
         return value.decode()
@@ -210,12 +227,12 @@ def read_meta(
     user_bytes = 0
     for name, value in fields.items():
         if name.startswith(prefix):
-            if _NOT_IN_NAMES.search(name):  # Possible in forms and presigned URLs.
+            if _FORBIDDEN_NAME_CHARS.search(name):  # Possible in forms and presigned URLs.
                 raise BadRequest(
                     "bad_header", "A metadata name contains a colon or a control character."
                 )
             meta[name.removeprefix(prefix).decode("latin-1")] = decode(value)
             user_bytes += len(name) - len(prefix) + len(value)
-        elif name in STORED and value:
+        elif name in STORED_HEADERS and value:
             meta[HTTP_HEADER_PREFIX + name.decode()] = decode(value)
     return meta, user_bytes

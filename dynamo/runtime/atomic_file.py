@@ -37,7 +37,7 @@ def replace_file(
         temporary_dir or parent, f".{name[:40]}.{os.urandom(6).hex()}.new"
     )
     try:
-        _write_new(temporary_path, data, mode, owner_of)
+        _write_new_file(temporary_path, data, mode, owner_of)
         os.replace(temporary_path, path)
         if sync_parent:
             sync_directory(parent, if_supported=True)
@@ -74,7 +74,7 @@ def chown_like(reference: AnyPath, path: AnyPath) -> None:
             os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
-def _write_new(path: str, data: bytes, mode: int | None, owner_of: AnyPath | None) -> None:
+def _write_new_file(path: str, data: bytes, mode: int | None, owner_of: AnyPath | None) -> None:
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666 if mode is None else mode)
     with open(fd, "wb") as file:
         if mode is not None:

@@ -8,8 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-_SCHEDULER = Path("/proc/thread-self/schedstat")
-_THROTTLED = {"throttled_usec": 1e-6, "throttled_time": 1e-9}
+_SCHEDSTAT_PATH = Path("/proc/thread-self/schedstat")
+_THROTTLED_UNITS = {"throttled_usec": 1e-6, "throttled_time": 1e-9}
 """The `cpu.stat` keys of cgroup v2 and v1, with their units in seconds."""
 
 
@@ -28,9 +28,9 @@ def read_cpu_times(limited_groups: Sequence[Path]) -> CpuTimes:
     """Read the CPU counters. `limited_groups` are the cgroups that have a CPU quota."""
     queued_s = throttled_s = 0.0
     with suppress(OSError, ValueError, IndexError):
-        queued_s = int(_SCHEDULER.read_bytes().split()[1]) / 1e9
+        queued_s = int(_SCHEDSTAT_PATH.read_bytes().split()[1]) / 1e9
     for group in limited_groups:
         with suppress(OSError, ValueError):
             lines = map(str.split, (group / "cpu.stat").read_text().splitlines())
-            throttled_s += sum(int(count) * _THROTTLED.get(name, 0) for name, count in lines)
+            throttled_s += sum(int(count) * _THROTTLED_UNITS.get(name, 0) for name, count in lines)
     return CpuTimes(time.process_time(), queued_s, throttled_s)

@@ -24,38 +24,38 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.runtime.locks import Trampoline
-from dynamo.runtime.timeline import MEMORY, waiting_for
+from dynamo.runtime.timeline import MEMORY, track_wait
 
-BYTES = 192 * 1024 * 1024
+DEFAULT_LIMIT_BYTES = 192 * 1024 * 1024
 """Default budget size."""
-PATIENCE_S = 10.0
+WAIT_TIMEOUT_S = 10.0
 """Seconds that a stream waits for memory before it fails."""
 WAITING_MAX = 4096
 """Maximum number of streams waiting for memory."""
-STREAMS_PART = 0.75
+STREAMS_FRACTION = 0.75
 """Fraction of the budget available to streams. The rest is for data already received."""
 
-SPARE_PART = 0.5
+SPARE_FRACTION = 0.5
 """Optional work may borrow memory while usage is below this fraction of the budget."""
 
 FREE_EVERY_S = 0.02
 """Seconds between two attempts to free memory while streams wait."""
 
-LENT_S = 0.05
+RECLAIM_GRACE_S = 0.05
 """Grace period before a buffered chunk is reclaimed, since its client may need it soon."""
 
-HARSH_S = 1.0
+EVICT_SLOW_AFTER_S = 1.0
 """Seconds of waiting after which slow clients are disconnected too, not only stalled ones."""
 
 
-PAUSE_S = 0.5
+STALL_S = 0.5
 """Time without progress after which a client counts as stalled."""
 
 WATCHED_MIN = 4
 """Stalled streams release their memory only if more than this many are waiting for clients."""
 
 
-def drop_frames(error: BaseException | None) -> None:
+def clear_tracebacks(error: BaseException | None) -> None:
     """Clear the tracebacks of an expected error and its causes.
 
     Their frames may reference a chunk, which a reference cycle would retain until the next GC.
@@ -78,7 +78,7 @@ class MemoryLease:
         """Hold the lease for the duration of a `with` block."""
 
     def __exit__(self, error_type: object, error: BaseException | None, traceback: object) -> None:
-        drop_frames(error)
+        clear_tracebacks(error)
         self.free()
 
     def free(self) -> None:
@@ -91,28 +91,31 @@ class MemoryBudget:
     """A budget of `limit` bytes that many requests share."""
 
     def __init__(
-        self, clock: IReactorTime, limit: int = BYTES, patience_s: float = PATIENCE_S
+        self,
+        clock: IReactorTime,
+        limit: int = DEFAULT_LIMIT_BYTES,
+        timeout_s: float = WAIT_TIMEOUT_S,
     ) -> None:
         self.limit = limit
         self.used = 0
         self.refused = 0
-        self.after_pauses: Callable[[], object] = lambda: None
+        self.after_stalls: Callable[[], object] = lambda: None
         """Called shortly after stalled streams have released memory."""
-        self._for_streams = int(limit * STREAMS_PART)
+        self._stream_limit = int(limit * STREAMS_FRACTION)
         self._clock = clock
-        self._timeout_s = patience_s
+        self._timeout_s = timeout_s
         self._waiting: OrderedDict[Deferred[None], int] = OrderedDict()
         """Waiting streams, oldest first, with the bytes that each requested."""
-        self._wanted = 0
+        self._requested_bytes = 0
         """Total bytes requested by waiting streams, cached because there may be thousands."""
-        self._freeing: IDelayedCall | None = None
-        self._relievers: list[Callable[[int, bool], None]] = []
-        self._lent: dict[Callable[[], None], float] = {}
+        self._reclaim_timer: IDelayedCall | None = None
+        self._reclaimers: list[Callable[[int, bool], None]] = []
+        self._reclaimable: dict[Callable[[], None], float] = {}
         self._watched: dict[Callable[[], bool], float] = {}
         """The callbacks of `watch`, and the time at which each is due."""
         self._stall_timer: IDelayedCall | None = None
-        self._freeing_since = 0.0
-        self._last_first = False
+        self._reclaiming_since = 0.0
+        self._is_newest_next = False
         self._trampoline = Trampoline()
 
     @property
@@ -124,19 +127,19 @@ class MemoryBudget:
     def streams_waiting(self) -> int:
         return len(self._waiting)
 
-    def add_reliever(self, reclaim: Callable[[int, bool], None]) -> None:
+    def add_reclaimer(self, reclaim: Callable[[int, bool], None]) -> None:
         """Call `reclaim(size, include_slow)` whenever `size` more bytes are needed.
 
         It should disconnect clients that stall, and with `include_slow` also those that are slow.
         """
-        self._relievers.append(reclaim)
+        self._reclaimers.append(reclaim)
 
     def add(self, size: int) -> None:
         """Charge `size` bytes without waiting, or release them if negative."""
         self.used += size
         if size < 0:
             if self._waiting:
-                self._trampoline.call(self._admit)
+                self._trampoline.call(self._admit_waiters)
         elif self.used > self.limit:
             self._free_memory_soon(0.0)
 
@@ -148,20 +151,20 @@ class MemoryBudget:
     def lend(self, drop: Callable[[], None]) -> None:
         """Register `drop` as a callback that reclaims memory under pressure, until
         `recall(drop)`."""
-        self._lent[drop] = self._clock.seconds()
+        self._reclaimable[drop] = self._clock.seconds()
 
     def recall(self, drop: Callable[[], None]) -> None:
         """Unregister a callback passed to `lend`, if still registered."""
-        self._lent.pop(drop, None)
+        self._reclaimable.pop(drop, None)
 
-    def watch(self, on_stall: Callable[[], bool], seconds: float = PAUSE_S) -> None:
+    def watch(self, on_stall: Callable[[], bool], seconds: float = STALL_S) -> None:
         """Call `on_stall` once after `seconds`, provided that many streams are waiting for clients.
 
         The callback returns True if it releases memory.
         """
         self._watched[on_stall] = self._clock.seconds() + seconds
         if self._stall_timer is None and len(self._watched) > WATCHED_MIN:
-            self._stall_timer = self._clock.callLater(PAUSE_S, self._check_stalls)
+            self._stall_timer = self._clock.callLater(STALL_S, self._check_stalls)
 
     def unwatch(self, on_stall: Callable[[], bool]) -> None:
         self._watched.pop(on_stall, None)
@@ -174,23 +177,23 @@ class MemoryBudget:
                 del self._watched[on_stall]
                 is_freed |= on_stall()
         if is_freed:
-            self._clock.callLater(PAUSE_S / 2, self.after_pauses)
+            self._clock.callLater(STALL_S / 2, self.after_stalls)
         self._stall_timer = None
         if len(self._watched) > WATCHED_MIN:
-            self._stall_timer = self._clock.callLater(PAUSE_S, self._check_stalls)
+            self._stall_timer = self._clock.callLater(STALL_S, self._check_stalls)
 
     def try_take(self, size: int) -> MemoryLease | None:
         """Reserve memory without waiting. Return None if unavailable or other streams are
         queued."""
-        size = min(size, self._for_streams)
-        if self._waiting or self.used + size > self._for_streams:
+        size = min(size, self._stream_limit)
+        if self._waiting or self.used + size > self._stream_limit:
             return None
         self.used += size
         return MemoryLease(self, size)
 
     def try_spare(self, size: int) -> MemoryLease | None:
-        """Reserve memory for optional work. Return None if usage would exceed `SPARE_PART`."""
-        return self.try_take(size) if self.used + size <= self.limit * SPARE_PART else None
+        """Reserve memory for optional work. Return None if usage would exceed `SPARE_FRACTION`."""
+        return self.try_take(size) if self.used + size <= self.limit * SPARE_FRACTION else None
 
     async def take(self, size: int) -> MemoryLease:
         """Reserve memory, waiting if necessary. Raise `Overloaded` on timeout or a full queue."""
@@ -200,67 +203,71 @@ class MemoryBudget:
         if len(self._waiting) >= WAITING_MAX:
             self.refused += 1
             raise Overloaded("memory for bodies")
-        size = min(size, self._for_streams)
+        size = min(size, self._stream_limit)
         waiter: Deferred[None] = Deferred()
         self._waiting[waiter] = size
-        self._wanted += size
+        self._requested_bytes += size
         self._free_memory_soon(0.0)
         waiter.addTimeout(self._timeout_s, self._clock)
         try:
-            await waiting_for(MEMORY, waiter)
+            await track_wait(MEMORY, waiter)
         except TimeoutError:
             self.refused += 1
             raise Overloaded("memory for bodies") from None
         finally:
             if self._waiting.pop(waiter, None) is not None:
-                self._wanted -= size
-                self._trampoline.call(self._admit)
+                self._requested_bytes -= size
+                self._trampoline.call(self._admit_waiters)
         return MemoryLease(self, size)
 
-    def _admit(self) -> None:
+    def _admit_waiters(self) -> None:
         """Grant available memory to waiting streams.
 
         Alternates between oldest and newest, so a backlog of stalled clients cannot starve new
         ones.
         """
         while self._waiting:
-            waiters = reversed(self._waiting) if self._last_first else iter(self._waiting)
+            waiters = reversed(self._waiting) if self._is_newest_next else iter(self._waiting)
             waiter = next(waiters)
             size = self._waiting[waiter]
-            if self.used + size > self._for_streams:
+            if self.used + size > self._stream_limit:
                 return
             del self._waiting[waiter]
-            self._last_first = not self._last_first
-            self._wanted -= size
+            self._is_newest_next = not self._is_newest_next
+            self._requested_bytes -= size
             self.used += size
             waiter.callback(None)
 
     def _free_memory_soon(self, seconds: float) -> None:
         """Schedule memory reclamation, unless it is already scheduled."""
-        if self._freeing is None:
-            self._freeing_since = self._clock.seconds()
-            self._freeing = self._clock.callLater(seconds, self._free_memory)
+        if self._reclaim_timer is None:
+            self._reclaiming_since = self._clock.seconds()
+            self._reclaim_timer = self._clock.callLater(seconds, self._free_memory)
 
-    def _missing(self) -> int:
+    def _shortfall_bytes(self) -> int:
         """Return the bytes needed to admit all waiting streams or, if none, to get under the
         limit."""
-        return self._wanted + self.used - (self._for_streams if self._wanted else self.limit)
+        return (
+            self._requested_bytes
+            + self.used
+            - (self._stream_limit if self._requested_bytes else self.limit)
+        )
 
     def _free_memory(self) -> None:
         """Reclaim memory, and reschedule while there is still a shortfall."""
         now = self._clock.seconds()
-        for drop, since in list(self._lent.items()):
-            if since > now - LENT_S or self._missing() <= 0:
+        for drop, since in list(self._reclaimable.items()):
+            if since > now - RECLAIM_GRACE_S or self._shortfall_bytes() <= 0:
                 break
             drop()
-        shortfall_bytes = self._missing()
+        shortfall_bytes = self._shortfall_bytes()
         if shortfall_bytes > 0:
-            include_slow = now - self._freeing_since >= HARSH_S
-            for reclaim in self._relievers:
+            include_slow = now - self._reclaiming_since >= EVICT_SLOW_AFTER_S
+            for reclaim in self._reclaimers:
                 reclaim(shortfall_bytes, include_slow)
-        self._freeing = None
+        self._reclaim_timer = None
         if shortfall_bytes > 0:
-            self._freeing = self._clock.callLater(FREE_EVERY_S, self._free_memory)
+            self._reclaim_timer = self._clock.callLater(FREE_EVERY_S, self._free_memory)
 
 
 class ReservedBudget(MemoryBudget):
@@ -274,10 +281,10 @@ class ReservedBudget(MemoryBudget):
         self, clock: IReactorTime, limit: int, timeout_s: float, lender: MemoryBudget
     ) -> None:
         super().__init__(clock, limit, timeout_s)
-        self._for_streams = limit
-        self._neighbour = lender
+        self._stream_limit = limit
+        self._lender = lender
 
     def try_take(self, size: int) -> MemoryLease | None:
         if size > self.limit:
-            return self._neighbour.try_spare(size) or super().try_take(size)
-        return super().try_take(size) or self._neighbour.try_spare(size)
+            return self._lender.try_spare(size) or super().try_take(size)
+        return super().try_take(size) or self._lender.try_spare(size)

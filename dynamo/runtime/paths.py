@@ -16,7 +16,7 @@ from pathlib import Path
 
 from dynamo.runtime.atomic_file import AnyPath
 
-ABSENT = (FileNotFoundError, NotADirectoryError)
+ABSENT_ERRORS = (FileNotFoundError, NotADirectoryError)
 """The errors that prove that nothing is at a path."""
 
 
@@ -51,14 +51,14 @@ def list_matching(folder: Path, pattern: str) -> list[Path]:
     """Return the sorted entries whose names match a shell pattern. An absent folder has none."""
     try:
         return sorted(path for path in folder.iterdir() if path.match(pattern))
-    except ABSENT:
+    except ABSENT_ERRORS:
         return []
 
 
 def _probe(check: Callable[[], object], if_unknown: bool | None) -> bool:
     try:
         return bool(check())
-    except (*ABSENT, ValueError):  # No file has a name that cannot be encoded.
+    except (*ABSENT_ERRORS, ValueError):  # No file has a name that cannot be encoded.
         return False
     except OSError:
         if if_unknown is None:

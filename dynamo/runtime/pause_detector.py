@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-BEAT_S = 0.1
+HEARTBEAT_S = 0.1
 """Heartbeat interval."""
 
 PAUSE_S = 0.3
@@ -36,11 +36,11 @@ class PauseDetector:
     def __init__(self, clock: Any) -> None:
         self._clock = clock
         self._timer: Any = None
-        self._beats: tuple[float, float] | None = None
+        self._heartbeats: tuple[float, float] | None = None
         """The times of the last two heartbeats; None until started."""
-        self._late_from = float("inf")
+        self._pause_deadline = float("inf")
         """The time after which a missing heartbeat indicates a pause."""
-        self._long_from = float("inf")
+        self._long_pause_deadline = float("inf")
         """The time after which the pause is a long one."""
         self._ended_at = float("-inf")
         """Time at which the last pause was noticed."""
@@ -48,15 +48,15 @@ class PauseDetector:
 
     def start(self) -> None:
         now = self._clock.seconds()
-        self._beats = (now, now)
-        self._late_from = now + PAUSE_S
-        self._long_from = now + LONG_PAUSE_S
-        self._timer = self._clock.callLater(BEAT_S, self._beat)
+        self._heartbeats = (now, now)
+        self._pause_deadline = now + PAUSE_S
+        self._long_pause_deadline = now + LONG_PAUSE_S
+        self._timer = self._clock.callLater(HEARTBEAT_S, self._on_heartbeat)
 
     def stop(self) -> None:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
-        self._late_from = float("inf")
+        self._pause_deadline = float("inf")
 
     def watch(self, on_resume: Callable[[bool], None]) -> None:
         """Call `on_resume(is_long)` after each pause, as soon as it is noticed."""
@@ -65,11 +65,11 @@ class PauseDetector:
     def since_pause(self) -> float:
         """Check for a pause, and return the seconds since the last one, or infinity if none."""
         now: float = self._clock.seconds()
-        if now > self._late_from:
-            is_long = now > self._long_from
+        if now > self._pause_deadline:
+            is_long = now > self._long_pause_deadline
             if is_long:
-                self._long_from = now + LONG_PAUSE_S
-            self._late_from = min(now + PAUSE_S, self._long_from)
+                self._long_pause_deadline = now + LONG_PAUSE_S
+            self._pause_deadline = min(now + PAUSE_S, self._long_pause_deadline)
             self._ended_at = now
             for on_resume in self._watchers:
                 on_resume(is_long)
@@ -81,13 +81,13 @@ class PauseDetector:
         Uses the second-to-last heartbeat: after a pause, the timer may fire before sockets are
         read.
         """
-        return self._beats[0] if self._beats is not None else float(self._clock.seconds())
+        return self._heartbeats[0] if self._heartbeats is not None else float(self._clock.seconds())
 
-    def _beat(self) -> None:
-        assert self._beats is not None
+    def _on_heartbeat(self) -> None:
+        assert self._heartbeats is not None
         self.since_pause()
         now = self._clock.seconds()
-        self._beats = (self._beats[1], now)
-        self._late_from = now + PAUSE_S
-        self._long_from = now + LONG_PAUSE_S
-        self._timer = self._clock.callLater(BEAT_S, self._beat)
+        self._heartbeats = (self._heartbeats[1], now)
+        self._pause_deadline = now + PAUSE_S
+        self._long_pause_deadline = now + LONG_PAUSE_S
+        self._timer = self._clock.callLater(HEARTBEAT_S, self._on_heartbeat)

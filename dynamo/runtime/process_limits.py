@@ -22,7 +22,7 @@ SELECT_FILES = 1024
 HEAP_BLOCK_BYTES_MAX = 4 * 1024 * 1024
 """malloc's mmap threshold: smaller allocations come from the heap."""
 
-KEPT_BYTES = 16 * 1024 * 1024
+TRIM_THRESHOLD_BYTES = 16 * 1024 * 1024
 """malloc's trim threshold: free bytes retained at the top of the heap."""
 
 HUGE_PAGE_BYTES = 2 * 1024 * 1024
@@ -32,7 +32,7 @@ _M_MMAP_THRESHOLD = -3
 _M_ARENA_MAX = -8
 _MADV_COLLAPSE = 25
 _HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage/enabled")
-_ANONYMOUS = re.compile(
+_ANONYMOUS_MAPPING = re.compile(
     r"^(\w+)-(\w+) rw-p 0+ 00:00 0 +(?:\[heap\])?\n(?:.*\n)*?Rss: +(\d+) kB", re.MULTILINE
 )
 """Matches an anonymous mapping in `/proc/self/smaps`: start, end and RSS in KiB."""
@@ -82,7 +82,7 @@ def reuse_free_memory() -> None:
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:
         mallopt(_M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES_MAX)
-        mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES)
+        mallopt(_M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
         mallopt(_M_ARENA_MAX, 1)
 
 
@@ -94,14 +94,14 @@ def use_huge_pages() -> None:
     with suppress(OSError):
         if "[never]" not in _HUGE_PAGES.read_text():
             madvise = ctypes.CDLL(None).madvise
-            for start in dense_pages(Path("/proc/self/smaps").read_text(errors="replace")):
+            for start in find_dense_pages(Path("/proc/self/smaps").read_text(errors="replace")):
                 madvise(ctypes.c_void_p(start), ctypes.c_size_t(HUGE_PAGE_BYTES), _MADV_COLLAPSE)
 
 
-def dense_pages(smaps: str) -> list[int]:
+def find_dense_pages(smaps: str) -> list[int]:
     """Return the huge-page-aligned addresses within mappings that are at least half resident."""
     pages: list[int] = []
-    for start_hex, end_hex, used_kib in _ANONYMOUS.findall(smaps):
+    for start_hex, end_hex, used_kib in _ANONYMOUS_MAPPING.findall(smaps):
         start = int(start_hex, 16)
         end = int(end_hex, 16)
         size = HUGE_PAGE_BYTES

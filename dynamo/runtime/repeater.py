@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from dynamo.log import make_logger
 
-AFTER_FAULT_S = 60.0
+RETRY_DELAY_S = 60.0
 """Retry delay after a run raises an exception."""
 
 log = make_logger()
@@ -38,25 +38,25 @@ class Repeater:
         if self._is_running:
             self._is_woken = True
         elif not self._is_stopped:
-            self._cancel()
-            self._timer = self.clock.callLater(after_s, self._begin)
+            self._cancel_timer()
+            self._timer = self.clock.callLater(after_s, self._start_run)
 
     def stop(self) -> None:
         """Cancel all future runs. A run in progress continues."""
         self._is_stopped = True
-        self._cancel()
+        self._cancel_timer()
 
-    def _cancel(self) -> None:
+    def _cancel_timer(self) -> None:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 
-    def _begin(self) -> None:
+    def _start_run(self) -> None:
         Deferred.fromCoroutine(self._run_once())
 
     async def _run_once(self) -> None:
         self._is_running = True
         self._is_woken = False
-        delay_s: float | None = AFTER_FAULT_S
+        delay_s: float | None = RETRY_DELAY_S
         try:
             delay_s = await self.run()
         except Exception:

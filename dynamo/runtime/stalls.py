@@ -36,23 +36,23 @@ class StallMonitor:
         """A monotonic clock; None until started."""
         self.name = ""
         """The name of the running timed function, or ""."""
-        self._log_from = 0.0
+        self._next_log_at = 0.0
         self._unlogged = 0
 
     def start(self, seconds: Callable[[], float]) -> None:
         self.seconds = seconds
 
-    def note(self, name: str, duration_s: float) -> None:
+    def record_call(self, name: str, duration_s: float) -> None:
         """Record a call if it was slow and not nested in a timed function."""
         if duration_s <= LIMIT_S or self.seconds is None or self.name:
             return
         counts = self.counts
         now = self.seconds()
         counts[name if name in counts or len(counts) < NAMES_MAX else "others"] += 1
-        if now < self._log_from or duration_s < LOGGED_S:
+        if now < self._next_log_at or duration_s < LOGGED_S:
             self._unlogged += 1
             return
-        self._log_from = now + LOG_EVERY_S
+        self._next_log_at = now + LOG_EVERY_S
         suffix = f" Other slow calls since the last such message: {self._unlogged}."
         log.info(
             "{name} took {ms} ms, blocking all other requests.{more}",
@@ -80,12 +80,12 @@ def timed(function: Callable[P, None]) -> Callable[P, None]:
             return function(*args, **kwargs)
         finally:
             name, watch.name = watch.name, ""
-            watch.note(name, seconds() - started_at)
+            watch.record_call(name, seconds() - started_at)
 
     return timed_call
 
 
-def running(name: str) -> None:
+def rename_current_call(name: str) -> None:
     """Report the running timed call under a more specific name."""
     if watch.name:
         watch.name = name

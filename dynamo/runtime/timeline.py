@@ -28,7 +28,7 @@ class Wait(Protocol):
     """Something that a request waits for."""
 
     @property
-    def place(self) -> str:
+    def category(self) -> str:
         """The latency category to which this wait is charged."""
 
 
@@ -50,7 +50,7 @@ class Timeline:
 
     def end(self, wait: Wait) -> None:
         self._waits.remove(wait)
-        self.charge(wait.place)
+        self.charge(wait.category)
 
     def charge(self, category: str) -> None:
         """Charge the time since the last call to `category`."""
@@ -60,13 +60,13 @@ class Timeline:
         self._since = now
 
     @property
-    def place(self) -> str:
+    def category(self) -> str:
         """The category of the most recent pending wait, or `WORK`."""
-        return self._waits[-1].place if self._waits else WORK
+        return self._waits[-1].category if self._waits else WORK
 
     def spent(self) -> dict[str, float]:
         """Return the seconds spent so far, by category."""
-        category = self.place
+        category = self.category
         return {
             **self._spent,
             category: self._spent.get(category, 0.0) + self._seconds() - self._since,
@@ -78,7 +78,7 @@ current: ContextVar[Timeline | None] = ContextVar("timeline", default=None)
 
 @attrs.define(eq=False)
 class _NamedWait:
-    place: str
+    category: str
     timeline: Timeline
 
     def end(self, result: T) -> T:
@@ -86,7 +86,7 @@ class _NamedWait:
         return result
 
 
-def waiting_for(category: str, deferred: Deferred[T]) -> Deferred[T]:
+def track_wait(category: str, deferred: Deferred[T]) -> Deferred[T]:
     """Return `deferred`, charging the wait for it to `category` of the current request."""
     timeline = current.get()
     if timeline is not None:

@@ -29,13 +29,13 @@ LARGE_BYTES = 128 * 1024
 """Minimum buffer size for which hashing is offloaded to a thread."""
 
 
-class Run(Protocol):
+class Executor(Protocol):
     """An executor: runs a blocking call and returns a Deferred with its result."""
 
     def __call__(self, call: Callable[[], T], /) -> Deferred[T]: ...
 
 
-def run_here(call: Callable[[], T], /) -> Deferred[T]:
+def run_inline(call: Callable[[], T], /) -> Deferred[T]:
     """Run the call synchronously. This is the executor for tests and the simulator."""
     try:
         return succeed(call())
@@ -51,22 +51,22 @@ class WorkerThreads:
         self._name = name
         self._count = count
         self._threads: list[threading.Thread] = []
-        self._open = 0
+        self._pending_count = 0
         """The number of calls whose results were not delivered yet."""
         self._calls: SimpleQueue[tuple[Deferred[Any], Callable[[], Any]] | None] = SimpleQueue()
-        self._ended: deque[tuple[Deferred[Any], Any]] = deque()
-        self._waking = False
+        self._results: deque[tuple[Deferred[Any], Any]] = deque()
+        self._is_delivery_scheduled = False
         self._stopped: Deferred[None] | None = None
 
     def run(self, call: Callable[[], T], /) -> Deferred[T]:
         """Queue a call. After `stop` the Deferred fails with `NotReady`."""
         if self._stopped is not None:
             return fail(NotReady(f"The {self._name} thread has stopped."))
-        if len(self._threads) <= self._open and len(self._threads) < self._count:
-            thread = threading.Thread(target=self._work, name=self._name, daemon=False)
+        if len(self._threads) <= self._pending_count and len(self._threads) < self._count:
+            thread = threading.Thread(target=self._run_calls, name=self._name, daemon=False)
             self._threads.append(thread)
             thread.start()
-        self._open += 1
+        self._pending_count += 1
         deferred: Deferred[T] = Deferred()
         self._calls.put((deferred, call))
         return deferred
@@ -83,7 +83,7 @@ class WorkerThreads:
         self._stopped.chainDeferred(waiter)
         return waiter
 
-    def _work(self) -> None:
+    def _run_calls(self) -> None:
         """Run the queued calls. This is the body of each thread."""
         while (job := self._calls.get()) is not None:
             deferred, call = job
@@ -92,24 +92,24 @@ class WorkerThreads:
                 result = call()
             except BaseException:
                 result = Failure()
-            self._ended.append((deferred, result))
+            self._results.append((deferred, result))
             # Do not retain the call's data while the thread is idle.
             del job, deferred, call, result
-            # `_deliver` clears the flag before it reads `_ended`, so it cannot miss this result.
-            if not self._waking:
-                self._waking = True
+            # `_deliver` clears the flag before it reads `_results`, so it cannot miss this result.
+            if not self._is_delivery_scheduled:
+                self._is_delivery_scheduled = True
                 self._reactor.callFromThread(self._deliver)
-        self._reactor.callFromThread(self._end, threading.current_thread())
+        self._reactor.callFromThread(self._join_thread, threading.current_thread())
 
     @timed
     def _deliver(self) -> None:
-        self._waking = False
-        while self._ended:
-            deferred, result = self._ended.popleft()
-            self._open -= 1
+        self._is_delivery_scheduled = False
+        while self._results:
+            deferred, result = self._results.popleft()
+            self._pending_count -= 1
             deferred.callback(result)  # A `Failure` goes to the errbacks.
 
-    def _end(self, thread: threading.Thread) -> None:
+    def _join_thread(self, thread: threading.Thread) -> None:
         self._deliver()
         assert self._stopped is not None
         thread.join()

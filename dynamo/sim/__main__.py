@@ -11,18 +11,18 @@ from pathlib import Path
 from typing import NoReturn
 
 from dynamo.sim import run as running
-from dynamo.sim.node_logs import silence
+from dynamo.sim.node_logs import silence_logs
 from dynamo.sim.operator import plan as operator_plan
-from dynamo.sim.report import Report, SeedProgress, failure, summary
-from dynamo.sim.seed_workers import Crash, over_seeds
-from dynamo.sim.shrink import Shrinker, from_json, in_words, to_json
+from dynamo.sim.report import Report, SeedProgress, format_failure, format_summary
+from dynamo.sim.seed_workers import Crash, map_seeds
+from dynamo.sim.shrink import Shrinker, format_plan, from_json, to_json
 from dynamo.sim.world.plan import Plan
 
 SHRINK_RUNS = 300
 SHRINK_SECONDS = 600.0
 INTERRUPTED = 130
 
-RUNS = {
+MODES = {
     "": (running.plan, running.run_seed),
     "--retries": (running.plan_with_retries, running.run_seed_with_retries),
     "--codes": (running.plan_with_codes, running.run_seed_with_codes),
@@ -37,7 +37,7 @@ class _Parser(argparse.ArgumentParser):
 
 
 def main(arguments: Sequence[str]) -> int:
-    parser = _arguments()
+    parser = _build_parser()
     options = parser.parse_args(arguments)
     selectors = [options.seeds, options.seed, options.plan, options.shrink or None]
     if options.shrink is True and options.seed is None and options.plan is None:
@@ -49,25 +49,27 @@ def main(arguments: Sequence[str]) -> int:
     if options.seeds is not None and (options.seed is not None or options.plan is not None):
         parser.error("--seeds runs many, so it cannot be used with --seed, --shrink or --plan")
     if options.seeds is not None:
-        return _sweep(
+        return _run_batch(
             range(options.start, options.start + options.seeds), options.jobs, options.flag
         )
-    silence()
-    draw_plan = RUNS[options.flag][0]
-    plan = _plan(parser, options.plan) if options.plan is not None else draw_plan(options.seed)
+    silence_logs()
+    draw_plan = MODES[options.flag][0]
+    plan = _load_plan(parser, options.plan) if options.plan is not None else draw_plan(options.seed)
     if plan.operator_buckets:
         options.flag = "--operator"
     if options.shrink:
-        return _shrink(plan, options.out or f"seed-{plan.seed}.json", options.runs)
-    return _story(plan, traced=options.trace, flag=options.flag)
+        return _shrink_plan(plan, options.out or f"seed-{plan.seed}.json", options.runs)
+    return _run_plan(plan, traced=options.trace, flag=options.flag)
 
 
-def _arguments() -> _Parser:
+def _build_parser() -> _Parser:
     parser = _Parser("python -m dynamo.sim", description=__doc__)
-    parser.add_argument("--seeds", type=_positive, metavar="COUNT", help="number of seeds to run")
+    parser.add_argument(
+        "--seeds", type=_parse_positive, metavar="COUNT", help="number of seeds to run"
+    )
     parser.add_argument("--start", type=int, default=1, metavar="FIRST", help="the first seed")
     parser.add_argument(
-        "--jobs", type=_positive, default=os.cpu_count() or 1, help="processes: %(default)s"
+        "--jobs", type=_parse_positive, default=os.cpu_count() or 1, help="processes: %(default)s"
     )
     parser.add_argument("--seed", type=int, metavar="N", help="run one seed")
     modes = parser.add_mutually_exclusive_group()
@@ -91,19 +93,22 @@ def _arguments() -> _Parser:
     )
     parser.add_argument("--out", metavar="FILE", help="output of --shrink (default: seed-N.json)")
     parser.add_argument(
-        "--runs", type=_positive, default=SHRINK_RUNS, help="run limit for --shrink: %(default)s"
+        "--runs",
+        type=_parse_positive,
+        default=SHRINK_RUNS,
+        help="run limit for --shrink: %(default)s",
     )
     return parser
 
 
-def _positive(text: str) -> int:
+def _parse_positive(text: str) -> int:
     number = int(text) if text.isascii() and text.isdigit() else 0
     if number < 1:
         raise argparse.ArgumentTypeError(f"{text!r} is not a whole number of 1 or more")
     return number
 
 
-def _plan(parser: _Parser, path: str) -> Plan:
+def _load_plan(parser: _Parser, path: str) -> Plan:
     try:
         return from_json(Path(path).read_bytes())
     except OSError as error:
@@ -112,71 +117,71 @@ def _plan(parser: _Parser, path: str) -> Plan:
         parser.error(f"{path} is not a plan: {error}")
 
 
-def _sweep(seeds: Sequence[int], jobs: int, flag: str) -> int:
+def _run_batch(seeds: Sequence[int], jobs: int, flag: str) -> int:
     report = Report(flag)
     started_at = time.perf_counter()
-    run_seed = RUNS[flag][1]
+    run_seed = MODES[flag][1]
     progress_bar = SeedProgress(len(seeds))
     interrupted = False
     try:
-        for outcome in over_seeds(seeds, min(jobs, len(seeds)), run_seed, silence):
+        for outcome in map_seeds(seeds, min(jobs, len(seeds)), run_seed, silence_logs):
             report.add(outcome)
             failed = isinstance(outcome, Crash) or bool(outcome.tally.violations)
-            progress_bar.step(outcome.seed, failed=failed)
+            progress_bar.advance(outcome.seed, failed=failed)
     except KeyboardInterrupt:
         interrupted = True
     progress_bar.close()
-    for line in report.lines(time.perf_counter() - started_at):
+    for line in report.format_lines(time.perf_counter() - started_at):
         print(line)
     if interrupted:
         print(f"interrupted after {report.seeds} of {len(seeds)} seeds")
         return INTERRUPTED
-    return 1 if report.failed or report.untested else 0
+    return 1 if report.has_failures or report.has_coverage_gaps else 0
 
 
-def _story(plan: Plan, *, traced: bool, flag: str) -> int:
+def _run_plan(plan: Plan, *, traced: bool, flag: str) -> int:
     outcome = running.run(plan, traced=traced, write=print if traced else None)
     if traced:
         if outcome.tally.violations:
-            for line in failure(outcome.seed, tuple(outcome.tally.violations), flag):
+            for line in format_failure(outcome.seed, tuple(outcome.tally.violations), flag):
                 print(line)
         print(f"trace sha256:{outcome.digest}")
     else:
-        for line in summary(outcome, flag):
+        for line in format_summary(outcome, flag):
             print(line)
     return 1 if outcome.tally.violations else 0
 
 
-def _shrink(plan: Plan, output_path: str, runs_max: int) -> int:
+def _shrink_plan(plan: Plan, output_path: str, runs_max: int) -> int:
     violations = running.run(plan).tally.violations
     if not violations:
         print(f"seed {plan.seed} violates no invariant, so there is nothing to shrink")
         return 0
     invariant = violations[0].invariant
-    print(f"seed {plan.seed} violates {invariant}: {violations[0].text}")
+    print(f"seed {plan.seed} violates {invariant}: {violations[0].message}")
     deadline = time.perf_counter() + SHRINK_SECONDS
     shrinker = Shrinker(
-        lambda plan: _violates(plan, invariant),
+        lambda plan: _violates_invariant(plan, invariant),
         runs_max=runs_max,
-        expired=lambda: time.perf_counter() > deadline,
-        told=lambda plan: print(
+        is_expired=lambda: time.perf_counter() > deadline,
+        on_progress=lambda plan: print(
             f"  {len(plan.faults)} faults, {len(plan.operations)} operations", file=sys.stderr
         ),
     )
     try:
         minimal_plan = shrinker.shrink(plan)
     except KeyboardInterrupt:
-        minimal_plan = shrinker.best or plan
+        minimal_plan = shrinker.smallest_plan or plan
     Path(output_path).write_bytes(to_json(minimal_plan))
-    for line in in_words(minimal_plan):
+    for line in format_plan(minimal_plan):
         print(line)
     for violation in running.run(minimal_plan).tally.violations:
-        print(f"{violation.invariant} at {violation.at:.3f} s: {violation.text}")
+        print(f"{violation.invariant} at {violation.at:.3f} s: {violation.message}")
     print(f"saved after {shrinker.runs} runs: python -m dynamo.sim --plan {output_path} --trace")
     return 1
 
 
-def _violates(plan: Plan, invariant: str) -> bool:
+def _violates_invariant(plan: Plan, invariant: str) -> bool:
     violations = running.run(plan).tally.violations
     return any(violation.invariant == invariant for violation in violations)
 

@@ -22,7 +22,7 @@ from twisted.logger import (
 from zope.interface import provider
 
 from dynamo import log
-from dynamo.sim.world.reactor import current
+from dynamo.sim.world.reactor import current_machine
 from dynamo.sim.world.tally import Tally
 from dynamo.sim.world.world import World
 
@@ -33,7 +33,7 @@ _REFUSALS = ("cannot start",)
 _ADDRESS = re.compile(r" at 0x[0-9a-f]+")
 
 
-def silence() -> None:
+def silence_logs() -> None:
     """Suppress console logging. Call once per process."""
     globalLogBeginner.beginLoggingTo([LogPublisher()], redirectStandardIO=False)
     sys.unraisablehook = _report_unraisable
@@ -55,14 +55,14 @@ def watching_logs(world: World, tally: Tally) -> Iterator[None]:
         is_dynamo_event = str(event.get("log_namespace", "")).startswith("dynamo")
         if level < (LogLevel.info if is_dynamo_event else LogLevel.warn):
             return
-        source = current[0] or "sim"
+        source = current_machine[0] or "sim"
         message = _format_event(event)
         world.trace.add(source, f"log {level.name}: {message}")
         is_alarm = level is LogLevel.critical and not any(
             refusal in message for refusal in _REFUSALS
         )
         if event.get("log_failure") is not None or is_alarm:
-            tally.broken(INVARIANT, world.elapsed(), f"{source}: {message}")
+            tally.record_violation(INVARIANT, world.elapsed(), f"{source}: {message}")
 
     previous_level = log.level()
     log.set_level("info")

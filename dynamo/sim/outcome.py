@@ -11,7 +11,7 @@ from dynamo.sim.world.tally import Tally
 
 @attrs.frozen(kw_only=True)
 class Outcome:
-    """The outcome of a run. Times are in simulated seconds, except `cpu`."""
+    """The outcome of a run. Times are in simulated seconds, except `cpu_s`."""
 
     seed: int
 
@@ -31,11 +31,11 @@ class Outcome:
     excused: Counter[str]
     """Anomalies exempted as unavoidable or as known limitations, counted by reason."""
 
-    settled_after: float
+    settle_time_s: float
     """Time from the end of the last fault until convergence."""
 
     digest: str = ""
     """The SHA-256 of the trace, or "" without a trace."""
 
-    cpu: float = attrs.field(default=0.0, eq=False)
+    cpu_s: float = attrs.field(default=0.0, eq=False)
     """CPU seconds that the run took on this machine."""

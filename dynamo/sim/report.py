@@ -18,12 +18,12 @@ from dynamo.sim.world.tally import Tally, Violation
 ENOUGH_SEEDS = 100
 """A batch of at least this many seeds must exercise every invariant and fault type."""
 
-SHOWN_MAX = 5
+PRINTED_VIOLATIONS_MAX = 5
 """Maximum number of violations printed per seed."""
 
-OPERATOR = "--operator"
+OPERATOR_FLAG = "--operator"
 
-REPLAY = "python -m dynamo.sim --seed {seed}{options} --trace"
+REPLAY_COMMAND = "python -m dynamo.sim --seed {seed}{options} --trace"
 
 
 class Report:
@@ -31,115 +31,121 @@ class Report:
 
     def __init__(self, flag: str = "") -> None:
         self._flag = flag
-        self._kinds = operator_plan.KINDS if flag == OPERATOR else faults.KINDS
+        self._fault_kinds = operator_plan.KINDS if flag == OPERATOR_FLAG else faults.KINDS
         self.seeds = 0
         self.tally = Tally()
-        self.injected: Counter[str] = Counter()
+        self.fault_counts: Counter[str] = Counter()
         """Number of faults, by kind."""
-        self.failing: dict[int, tuple[Violation, ...]] = {}
+        self.violations_by_seed: dict[int, tuple[Violation, ...]] = {}
         self.crashes: dict[int, str] = {}
         """Error messages of the seeds that crashed or hung."""
         self.excused: Counter[str] = Counter()
         """Number of exempted anomalies over all seeds, by reason."""
         self._operations = 0
-        self._virtual = 0.0
+        self._virtual_s = 0.0
         self._node_seconds = 0.0
-        self._cpu = 0.0
+        self._cpu_s = 0.0
 
     def add(self, outcome: Outcome | Crash) -> None:
         self.seeds += 1
         if isinstance(outcome, Crash):
-            self.crashes[outcome.seed] = outcome.text
+            self.crashes[outcome.seed] = outcome.message
             return
         self.tally.exercised.update(outcome.tally.exercised)
         self.tally.violations += outcome.tally.violations
-        self.injected.update(outcome.faults)
+        self.fault_counts.update(outcome.faults)
         self.excused.update(outcome.excused)
         self._operations += outcome.operations.total()
-        self._virtual += outcome.seconds
+        self._virtual_s += outcome.seconds
         self._node_seconds += outcome.seconds * outcome.size
-        self._cpu += outcome.cpu
+        self._cpu_s += outcome.cpu_s
         if outcome.tally.violations:
-            self.failing[outcome.seed] = tuple(outcome.tally.violations)
+            self.violations_by_seed[outcome.seed] = tuple(outcome.tally.violations)
 
     @property
-    def failed(self) -> bool:
+    def has_failures(self) -> bool:
         """True if an invariant was violated, or if the simulator itself failed."""
-        return bool(self.failing or self.crashes)
+        return bool(self.violations_by_seed or self.crashes)
 
     @property
-    def untested(self) -> bool:
+    def has_coverage_gaps(self) -> bool:
         """True if an invariant or fault type was never exercised, despite enough seeds."""
-        return self.seeds >= ENOUGH_SEEDS and self._flag in ("", OPERATOR) and bool(self.never())
+        return (
+            self.seeds >= ENOUGH_SEEDS
+            and self._flag in ("", OPERATOR_FLAG)
+            and bool(self.coverage_gaps())
+        )
 
-    def never(self) -> list[str]:
+    def coverage_gaps(self) -> list[str]:
         """Return the invariants and kinds of fault that were never tested."""
         missing = [
             f"invariant {name}"
-            for name in _invariants(self._flag)
+            for name in _invariant_names(self._flag)
             if not self.tally.exercised[name]
         ]
-        return missing + [f"fault {kind}" for kind in self._kinds if not self.injected[kind]]
+        return missing + [
+            f"fault {kind}" for kind in self._fault_kinds if not self.fault_counts[kind]
+        ]
 
-    def lines(self, real_seconds: float) -> Iterable[str]:
-        yield from _counts(self.tally, self._flag)
-        for kind in self._kinds:
-            yield f"fault {kind} injected={self.injected[kind]}"
+    def format_lines(self, real_seconds: float) -> Iterable[str]:
+        yield from _format_counts(self.tally, self._flag)
+        for kind in self._fault_kinds:
+            yield f"fault {kind} injected={self.fault_counts[kind]}"
         for reason, count in sorted(self.excused.items()):
             yield f"excused, {reason}: {count}"
         yield (
-            f"{self.seeds} seeds, {self._virtual / 3600:.2f} simulated hours "
+            f"{self.seeds} seeds, {self._virtual_s / 3600:.2f} simulated hours "
             f"({self._node_seconds / 3600:.1f} of nodes), {self._operations} requests, "
-            f"{real_seconds:.1f} s real, {self._cpu:.1f} s CPU"
+            f"{real_seconds:.1f} s real, {self._cpu_s:.1f} s CPU"
         )
-        for seed, violations in sorted(self.failing.items()):
-            yield from failure(seed, violations, self._flag)
+        for seed, violations in sorted(self.violations_by_seed.items()):
+            yield from format_failure(seed, violations, self._flag)
         for seed, message in sorted(self.crashes.items()):
             yield f"seed {seed} could not be run: {message.strip()}"
-            yield _replay(seed, self._flag)
-        if self.untested:
-            for gap in self.never():
+            yield _format_replay(seed, self._flag)
+        if self.has_coverage_gaps:
+            for gap in self.coverage_gaps():
                 yield f"never tested: {gap}"
 
 
-def failure(seed: int, violations: tuple[Violation, ...], flag: str = "") -> Iterable[str]:
+def format_failure(seed: int, violations: tuple[Violation, ...], flag: str = "") -> Iterable[str]:
     """Yield a seed's violations and its replay command."""
     yield f"seed {seed} violates {', '.join(dict.fromkeys(v.invariant for v in violations))}"
-    for violation in violations[:SHOWN_MAX]:
+    for violation in violations[:PRINTED_VIOLATIONS_MAX]:
         invariant = INVARIANTS.get(violation.invariant)
         promise = f" ({invariant.promise})" if invariant else ""
-        yield f"  {violation.invariant}{promise} at {violation.at:.3f} s: {violation.text}"
-    if len(violations) > SHOWN_MAX:
-        yield f"  and {len(violations) - SHOWN_MAX} more"
-    yield _replay(seed, flag)
+        yield f"  {violation.invariant}{promise} at {violation.at:.3f} s: {violation.message}"
+    if len(violations) > PRINTED_VIOLATIONS_MAX:
+        yield f"  and {len(violations) - PRINTED_VIOLATIONS_MAX} more"
+    yield _format_replay(seed, flag)
 
 
-def _replay(seed: int, flag: str) -> str:
-    return "  " + REPLAY.format(seed=seed, options=flag and f" {flag}")
+def _format_replay(seed: int, flag: str) -> str:
+    return "  " + REPLAY_COMMAND.format(seed=seed, options=flag and f" {flag}")
 
 
-def summary(outcome: Outcome, flag: str = "") -> Iterable[str]:
+def format_summary(outcome: Outcome, flag: str = "") -> Iterable[str]:
     yield (
         f"seed {outcome.seed}: {outcome.size} nodes, {outcome.seconds:.1f} virtual seconds, "
-        f"settled {outcome.settled_after:.1f} s after the last fault, {outcome.cpu:.2f} s CPU"
+        f"settled {outcome.settle_time_s:.1f} s after the last fault, {outcome.cpu_s:.2f} s CPU"
     )
     for label, count in sorted(outcome.operations.items()):
         yield f"request {label} {count}"
     for kind, count in sorted(outcome.faults.items()):
         yield f"fault {kind} injected={count}"
-    yield from _counts(outcome.tally, flag)
+    yield from _format_counts(outcome.tally, flag)
     if outcome.tally.violations:
-        yield from failure(outcome.seed, tuple(outcome.tally.violations), flag)
+        yield from format_failure(outcome.seed, tuple(outcome.tally.violations), flag)
 
 
-def _counts(tally: Tally, flag: str) -> Iterable[str]:
+def _format_counts(tally: Tally, flag: str) -> Iterable[str]:
     violation_counts = Counter(violation.invariant for violation in tally.violations)
-    for name in dict.fromkeys((*_invariants(flag), *violation_counts)):
+    for name in dict.fromkeys((*_invariant_names(flag), *violation_counts)):
         yield f"{name} exercised={tally.exercised[name]} violated={violation_counts[name]}"
 
 
-def _invariants(flag: str) -> tuple[str, ...]:
-    if flag == OPERATOR:
+def _invariant_names(flag: str) -> tuple[str, ...]:
+    if flag == OPERATOR_FLAG:
         return operator_run.INVARIANTS
     return tuple(name for name, invariant in INVARIANTS.items() if not invariant.needs_operator)
 
@@ -156,18 +162,18 @@ class SeedProgress:
     def __init__(self, total: int) -> None:
         has_bar = tqdm is not None and sys.stderr.isatty()
         self._bar: Any = tqdm(total=total, unit="seed", smoothing=0.1) if has_bar else None
-        self._failed = 0
+        self._failure_count = 0
 
-    def step(self, seed: int, *, failed: bool) -> None:
+    def advance(self, seed: int, *, failed: bool) -> None:
         """Count a seed. Print a failure immediately, so it can be examined during a long batch."""
         if failed:
-            self._failed += 1
+            self._failure_count += 1
             message = f"seed {seed} failed"
             if self._bar is None:
                 print(message, file=sys.stderr, flush=True)
             else:
                 self._bar.write(message, file=sys.stderr)
-                self._bar.set_postfix(failed=self._failed)
+                self._bar.set_postfix(failed=self._failure_count)
         if self._bar is not None:
             self._bar.update()
 

@@ -13,29 +13,29 @@ from typing import Any
 
 import attrs
 
-from dynamo.ops.problems.examiner import why_not_ready
+from dynamo.ops.problems.examiner import not_ready_reason
 from dynamo.sim.clients import erasure_coding, feed_readers, retries, workload
-from dynamo.sim.clients.clients import Clients
-from dynamo.sim.clients.observations import Observations
-from dynamo.sim.clients.races import Races
+from dynamo.sim.clients.clients import WorkloadRunner
+from dynamo.sim.clients.observations import TracingWatcher
+from dynamo.sim.clients.races import RaceScript
 from dynamo.sim.faults import faults, host_disks, hosts, pauses, scenarios
-from dynamo.sim.faults.faults import FAILURES, Faults
+from dynamo.sim.faults.faults import FAILURES, FaultInjector
 from dynamo.sim.faults.network import LINK_KINDS
-from dynamo.sim.faults.ring_changes import STAYING_MIN
+from dynamo.sim.faults.ring_changes import RING_HOSTS_MIN
 from dynamo.sim.node_logs import watching_logs
 from dynamo.sim.operator import plan as operator_plan
 from dynamo.sim.operator.run import SETTINGS, OperatorRun
 from dynamo.sim.oracle.oracle import Oracle
 from dynamo.sim.outcome import Outcome
 from dynamo.sim.world.history import History
-from dynamo.sim.world.plan import Operation, Plan, PlannedFault, Script, in_order
+from dynamo.sim.world.plan import Operation, Plan, PlanBuilder, PlannedFault, sort_operations
 from dynamo.sim.world.tally import Tally
 from dynamo.sim.world.world import S3_PORT, World
 
-READY_S = 60.0
+READY_TIMEOUT_S = 60.0
 """Timeout for a new cluster to become ready."""
 
-SETTLE_S = 120.0
+SETTLE_TIMEOUT_S = 120.0
 """Timeout after the last fault for all nodes to restart and all requests to complete."""
 
 POLL_S = 0.5
@@ -47,7 +47,7 @@ READERS_SHARE = 0.6
 HINTS_ONLY_SHARE = 0.2
 CHANGES_SHARE = 0.5
 READ_REPAIR_SHARE = 0.5
-REBORN_SHARE = 0.15
+RECREATED_BUCKETS_SHARE = 0.15
 PROCESSES_SHARE = 0.25
 DISKS_SHARES = {False: 0.3, True: 0.7}
 """Fraction of multi-process runs with one process per disk. The key is True for ring changes."""
@@ -64,7 +64,7 @@ HOSTS_MAX = 7
 
 
 @attrs.frozen
-class _RunStage:
+class _RunParameters:
     """The parameters from which a run's faults and operations are generated."""
 
     seed: int
@@ -75,10 +75,10 @@ class _RunStage:
     founders: int
     """Initial number of members if the ring changes in this run, otherwise 0."""
 
-    links: bool
+    links_only: bool
     """True if the run has only network faults."""
 
-    def dice(self, label: str) -> Random:
+    def make_rng(self, label: str) -> Random:
         """Return an independent random generator, derived from the seed and `label`."""
         return Random(f"{self.seed}:{label}")
 
@@ -90,7 +90,11 @@ def plan(seed: int, *, size: int = 0, seconds: float = 0.0) -> Plan:
     else:
         run_plan = _plan_for_hosts(seed, size, seconds, HOSTS_MAX)
     run_plan = _with_readers(run_plan)
-    return erasure_coding.add(Random(f"{seed}:codes"), run_plan) if has_codes(seed) else run_plan
+    return (
+        erasure_coding.add_erasure_coding(Random(f"{seed}:codes"), run_plan)
+        if has_codes(seed)
+        else run_plan
+    )
 
 
 def plan_with_codes(seed: int) -> Plan:
@@ -101,12 +105,12 @@ def plan_with_codes(seed: int) -> Plan:
         run_plan = _plan_for_processes(seed, 0, seconds, with_disks=True)
     else:
         run_plan = _plan_for_hosts(seed, rng.choice(SIZES_WITH_CODES), seconds, HOSTS_MAX)
-    return erasure_coding.add(rng, _with_readers(run_plan))
+    return erasure_coding.add_erasure_coding(rng, _with_readers(run_plan))
 
 
 def plan_with_retries(seed: int) -> Plan:
     """Generate a retry-heavy plan (`dynamo.sim.clients.retries`)."""
-    return _with_readers(retries.draw(seed, links=hints_only(seed)))
+    return _with_readers(retries.draw_retry_plan(seed, links_only=is_hints_only(seed)))
 
 
 def _with_readers(run_plan: Plan) -> Plan:
@@ -114,7 +118,7 @@ def _with_readers(run_plan: Plan) -> Plan:
     if rng.random() >= READERS_SHARE:
         return run_plan
     return attrs.evolve(
-        run_plan, readers=feed_readers.draw(rng, run_plan.operations, run_plan.seconds)
+        run_plan, readers=feed_readers.draw_readers(rng, run_plan.operations, run_plan.seconds)
     )
 
 
@@ -124,10 +128,12 @@ def _plan_for_processes(seed: int, size: int, seconds: float, *, with_disks: boo
     seconds = seconds or round(rng.uniform(*SECONDS_WITH_PROCESSES), 3)
     run_plan = _plan_for_hosts(seed, size, seconds, min(size + 1, HOSTS_MAX))
     names = [f"n{number}" for number in range(1, run_plan.size + 1)]
-    run_plan = hosts.spread(rng, run_plan, names, links=hints_only(seed))
+    run_plan = hosts.spread_over_processes(rng, run_plan, names, links_only=is_hints_only(seed))
     if not with_disks:
         return run_plan
-    return host_disks.draw(Random(f"{seed}:disks"), run_plan, names, links=hints_only(seed))
+    return host_disks.add_disk_changes(
+        Random(f"{seed}:disks"), run_plan, names, links_only=is_hints_only(seed)
+    )
 
 
 def _plan_for_hosts(seed: int, size: int, seconds: float, hosts_max: int) -> Plan:
@@ -135,31 +141,33 @@ def _plan_for_hosts(seed: int, size: int, seconds: float, hosts_max: int) -> Pla
     size = size or rng.choice(SIZES)
     seconds = seconds or round(rng.uniform(80.0, 110.0), 3)
     founders = 0
-    if changes(seed):
+    if has_ring_changes(seed):
         founders = min(size, MEMBERS_MAX)
         size = min(founders + rng.choice((1, 2, 2)), hosts_max)
     names = tuple([f"n{number}" for number in range(1, size + 1)])
-    params = _RunStage(seed, names, rng.randint(2, 4), seconds, founders, hints_only(seed))
-    script = _scenes(params)
-    planned_faults = _faults(params, script)
-    operations = _operations(params, script, planned_faults)
-    if kinds := pauses.choose_kinds(params.dice("sleepers"), links=params.links):
-        pause_script = pauses.draw(
-            params.dice("sleeps"),
+    params = _RunParameters(seed, names, rng.randint(2, 4), seconds, founders, is_hints_only(seed))
+    script = _draw_script(params)
+    planned_faults = _draw_faults(params, script)
+    operations = _draw_operations(params, script, planned_faults)
+    if kinds := pauses.choose_kinds(params.make_rng("sleepers"), links_only=params.links_only):
+        pause_script = pauses.draw_pauses(
+            params.make_rng("sleeps"),
             names=names[: founders or None],
             clients=params.clients,
             seconds=seconds,
-            partitions=settings(seed)["cluster"]["partitions"],
+            partitions=draw_settings(seed)["cluster"]["partitions"],
             kinds=kinds,
-            first=_next_number(operations),
+            first_number=_next_number(operations),
         )
         planned_faults += tuple(pause_script.faults)
         operations += tuple(pause_script.operations)
     if has_races(seed):
         # Favor the initial members, since the other machines are off for most of the run.
         coordinators = names + 3 * names[:founders]
-        races = Races(params.dice("races"), coordinators, params.clients, _next_number(operations))
-        races.draw(planned_faults, seconds, links=params.links)
+        races = RaceScript(
+            params.make_rng("races"), coordinators, params.clients, _next_number(operations)
+        )
+        races.add_races(planned_faults, seconds, links_only=params.links_only)
         planned_faults += tuple(races.faults)
         operations += tuple(races.operations)
     return Plan(
@@ -167,7 +175,7 @@ def _plan_for_hosts(seed: int, size: int, seconds: float, hosts_max: int) -> Pla
         size=size,
         clients=params.clients,
         seconds=seconds,
-        operations=in_order(operations, seconds),
+        operations=sort_operations(operations, seconds),
         faults=planned_faults,
         founders=founders,
     )
@@ -177,58 +185,60 @@ def _next_number(operations: Sequence[Operation]) -> int:
     return max(operation.number for operation in operations) + 1
 
 
-def _scenes(params: _RunStage) -> Script | None:
-    situation = scenarios.situation(params.seed, bool(params.founders))
+def _draw_script(params: _RunParameters) -> PlanBuilder | None:
+    situation = scenarios.choose_scenario(params.seed, bool(params.founders))
     if not situation:
         return None
-    return scenarios.draw(
-        params.dice("scenes"),
+    return scenarios.draw_scenario(
+        params.make_rng("scenes"),
         situation,
         names=params.names,
         founders=params.founders,
         clients=params.clients,
         seconds=params.seconds,
-        links=params.links,
+        links_only=params.links_only,
     )
 
 
-def _faults(params: _RunStage, script: Script | None) -> tuple[PlannedFault, ...]:
+def _draw_faults(params: _RunParameters, script: PlanBuilder | None) -> tuple[PlannedFault, ...]:
     names = params.names
     seconds = params.seconds
     if script is not None:
         planned_faults = tuple(script.faults)
     else:
-        kinds = LINK_KINDS if params.links else FAILURES
-        planned_faults = faults.draw(
-            params.dice("faults"), names=names, seconds=seconds, kinds=kinds
+        kinds = LINK_KINDS if params.links_only else FAILURES
+        planned_faults = faults.draw_faults(
+            params.make_rng("faults"), names=names, seconds=seconds, kinds=kinds
         )
         if params.founders:
             planned_faults = _add_ring_changes(params, planned_faults)
-    planned_faults += faults.draw_around_flips(params.dice("apart"), planned_faults, names=names)
-    final_rng = params.dice("last")
-    return planned_faults + faults.draw_last(
-        final_rng, names=names, seconds=seconds, links=params.links
+    planned_faults += faults.draw_around_flips(
+        params.make_rng("apart"), planned_faults, names=names
+    )
+    final_rng = params.make_rng("last")
+    return planned_faults + faults.draw_final_fault(
+        final_rng, names=names, seconds=seconds, links_only=params.links_only
     )
 
 
-def _operations(
-    params: _RunStage, script: Script | None, planned_faults: tuple[PlannedFault, ...]
+def _draw_operations(
+    params: _RunParameters, script: PlanBuilder | None, planned_faults: tuple[PlannedFault, ...]
 ) -> tuple[Operation, ...]:
     """Generate the random workload and the operations that target faults, sorted by time."""
     names = params.names
     clients = params.clients
     seconds = params.seconds
-    operations = workload.draw(
-        params.dice("operations"),
+    operations = workload.draw_workload(
+        params.make_rng("operations"),
         names=names,
         clients=clients,
         seconds=seconds,
         rate=(OPERATIONS_BESIDE_RACES if has_races(params.seed) else OPERATIONS) / seconds,
-        members=STAYING_MIN if params.founders else 0,
+        members=RING_HOSTS_MIN if params.founders else 0,
     )
     first_number = _next_number(operations)
-    operations += workload.around(
-        params.dice("around"), planned_faults, names=names, clients=clients, first=first_number
+    operations += workload.draw_around_faults(
+        params.make_rng("around"), planned_faults, names=names, clients=clients, first=first_number
     )
     if script is not None:
         first_number = _next_number(operations)
@@ -236,34 +246,34 @@ def _operations(
             attrs.evolve(operation, number=operation.number + first_number)
             for operation in script.operations
         )
-    if params.dice("reborn").random() < REBORN_SHARE:
-        rng = params.dice("lives")
+    if params.make_rng("reborn").random() < RECREATED_BUCKETS_SHARE:
+        rng = params.make_rng("lives")
         first_number = _next_number(operations)
-        operations += workload.lives(
+        operations += workload.draw_bucket_cycles(
             rng, names=names, clients=clients, seconds=seconds, first=first_number
         )
     # Drop operations that would overlap the final checks.
-    return in_order(operations, seconds)
+    return sort_operations(operations, seconds)
 
 
 def _add_ring_changes(
-    params: _RunStage, planned_faults: tuple[PlannedFault, ...]
+    params: _RunParameters, planned_faults: tuple[PlannedFault, ...]
 ) -> tuple[PlannedFault, ...]:
     """Generate ring changes, and combine them with all, half or none of the given faults."""
-    rng = params.dice("changes")
+    rng = params.make_rng("changes")
     sampled_faults = tuple([fault for fault in planned_faults if rng.random() < 0.5])
     planned_faults = rng.choice((planned_faults, sampled_faults, sampled_faults, ()))
-    ring_changes = faults.draw_changes(
+    ring_changes = faults.draw_ring_changes(
         rng,
         names=params.names,
         founders=params.founders,
         seconds=params.seconds,
-        links=params.links,
+        links_only=params.links_only,
     )
     return tuple(sorted((*planned_faults, *ring_changes), key=lambda fault: fault.at))
 
 
-def changes(seed: int) -> bool:
+def has_ring_changes(seed: int) -> bool:
     """Return whether the ring changes in this run."""
     return Random(f"{seed}:ring").random() < CHANGES_SHARE
 
@@ -275,7 +285,10 @@ def has_processes(seed: int) -> bool:
 
 def has_disks(seed: int) -> bool:
     """Return whether hosts have disks of different sizes in this run."""
-    return has_processes(seed) and Random(f"{seed}:sizes").random() < DISKS_SHARES[changes(seed)]
+    return (
+        has_processes(seed)
+        and Random(f"{seed}:sizes").random() < DISKS_SHARES[has_ring_changes(seed)]
+    )
 
 
 def has_codes(seed: int) -> bool:
@@ -289,7 +302,7 @@ def has_races(seed: int) -> bool:
     return Random(f"{seed}:conditions").random() < RACES_SHARE
 
 
-def hints_only(seed: int) -> bool:
+def is_hints_only(seed: int) -> bool:
     """Return whether this run disables anti-entropy, which would mask lost hints.
 
     Such runs have only network faults, since recovery from a crash may require anti-entropy.
@@ -303,14 +316,16 @@ def checks_read_repair(seed: int) -> bool:
     A run tests only one of the two, because each would mask a failure of the other.
     """
     share = Random(f"{seed}:reads mend").random()
-    return share < READ_REPAIR_SHARE and not hints_only(seed)
+    return share < READ_REPAIR_SHARE and not is_hints_only(seed)
 
 
-def settings(seed: int) -> dict[str, dict[str, Any]]:
+def draw_settings(seed: int) -> dict[str, dict[str, Any]]:
     """Return the nodes' configuration, which varies a little from seed to seed."""
     rng = Random(f"{seed}:settings")
     partitions = rng.choice((64, 64, 64, 16))
-    partitions = scenarios.PARTITIONS.get(scenarios.situation(seed, changes(seed)), partitions)
+    partitions = scenarios.PARTITIONS.get(
+        scenarios.choose_scenario(seed, has_ring_changes(seed)), partitions
+    )
     return {
         "cluster": {"partitions": partitions},
         # The "wan" profile detects a healed partition later than the oracle expects.
@@ -322,7 +337,7 @@ def settings(seed: int) -> dict[str, dict[str, Any]]:
             "deleted_bucket_grace": Random(f"{seed}:grace").choice((0.0, 1.0, 4.0)),
         },
         "repair": {
-            "interval": 3600.0 if hints_only(seed) else 10.0,
+            "interval": 3600.0 if is_hints_only(seed) else 10.0,
             "scrub_interval": rng.choice((10.0, 30.0)),
         },
     }
@@ -338,7 +353,7 @@ def run(
     gc.collect()
     gc.disable()
     uses_s3 = any(operation.kind == "delete_version" for operation in plan.operations)
-    sections = SETTINGS if plan.operator_buckets else settings(plan.seed)
+    sections = SETTINGS if plan.operator_buckets else draw_settings(plan.seed)
     runner_class = OperatorRun if plan.operator_buckets else _Run
     try:
         world = World(
@@ -349,7 +364,7 @@ def run(
             traced=traced,
             write=write,
             processes=plan.processes,
-            room=plan.room,
+            processes_max=plan.room,
             disks=plan.disks,
             chunk_bytes=plan.chunk_bytes,
         )
@@ -360,7 +375,7 @@ def run(
         digest = world.trace.digest() if traced else ""
     finally:
         gc.enable()
-    return attrs.evolve(outcome, digest=digest, cpu=time.process_time() - start_cpu_s)
+    return attrs.evolve(outcome, digest=digest, cpu_s=time.process_time() - start_cpu_s)
 
 
 def run_seed(seed: int) -> Outcome:
@@ -385,27 +400,27 @@ class _Run:
         self._world = world
         self._tally = tally
         history = History()
-        self._clients = Clients(world, plan, history)
+        self._clients = WorkloadRunner(world, plan, history)
         self._oracle = Oracle(
-            world, history, tally, self._clients, hints_only=hints_only(plan.seed)
+            world, history, tally, self._clients, hints_only=is_hints_only(plan.seed)
         )
         self._oracle.checks_read_repair = checks_read_repair(plan.seed)
-        self._notes = history.watcher = Observations(world, tally, history.watcher)
-        self._faults = Faults(world, self._oracle)
-        self._settled_after = 0.0
+        self._observations = history.observer = TracingWatcher(world, tally, history.observer)
+        self._faults = FaultInjector(world, self._oracle)
+        self._settle_time_s = 0.0
 
     def outcome(self) -> Outcome:
         world = self._world
-        for name in world.present():
+        for name in world.present_nodes():
             world.start(name)
-        if self._ready():
-            self._clients.prepare()
-            self._clients.begin()
-            self._faults.begin(self._plan.faults)
+        if self._await_ready():
+            self._clients.create_buckets()
+            self._clients.schedule_operations()
+            self._faults.schedule_faults(self._plan.faults)
             world.run_for(self._plan.seconds)
-            isolated_nodes = self._faults.cut_off()
+            isolated_nodes = self._faults.isolated_minority()
             if isolated_nodes:
-                self._oracle.cut_off(isolated_nodes)
+                self._oracle.check_during_partition(isolated_nodes)
             world.trace.add("sim", "all faults are over")
             self._faults.heal()
             self._settle()
@@ -413,41 +428,45 @@ class _Run:
             seed=self._plan.seed,
             size=max(self._plan.size, sum(self._plan.processes.values())),
             seconds=world.elapsed(),
-            operations=self._notes.counts,
-            faults=self._faults.injected,
+            operations=self._observations.counts,
+            faults=self._faults.injected_counts,
             tally=self._tally,
-            excused=self._oracle.live.excused,
-            settled_after=self._settled_after,
+            excused=self._oracle.live_checks.exemptions,
+            settle_time_s=self._settle_time_s,
         )
 
-    def _why_not_ready(self) -> str:
-        members = self._world.present()
+    def _not_ready_reason(self) -> str:
+        members = self._world.present_nodes()
         for name in members:
             node = self._world.node(name)
-            reason = why_not_ready(node.view, node.defaults)
+            reason = not_ready_reason(node.view, node.defaults)
             alive_count = sum(m.liveness == "alive" for m in node.view.members())
             if reason or alive_count < len(members):
                 return f"{name}: {reason or f'sees {alive_count} members'}"
         return ""
 
-    def _ready(self) -> bool:
-        if self._world.run_until(lambda: not self._why_not_ready(), POLL_S, READY_S):
+    def _await_ready(self) -> bool:
+        if self._world.run_until(lambda: not self._not_ready_reason(), POLL_S, READY_TIMEOUT_S):
             self._world.trace.add("sim", "the cluster is ready")
             return True
-        message = f"The new cluster was not ready after {READY_S:g} s. {self._why_not_ready()}"
-        self._tally.broken("I15", self._world.elapsed(), message)
+        message = (
+            f"The new cluster was not ready after {READY_TIMEOUT_S:g} s. {self._not_ready_reason()}"
+        )
+        self._tally.record_violation("I15", self._world.elapsed(), message)
         return False
 
     def _settle(self) -> None:
         world = self._world
         started_at = self._world.schedule.now
-        if world.run_until(lambda: self._clients.idle() and self._faults.calm, POLL_S, SETTLE_S):
-            self._oracle.settle(self._faults.release, self._faults.rot)
+        if world.run_until(
+            lambda: self._clients.is_idle() and self._faults.is_fault_free, POLL_S, SETTLE_TIMEOUT_S
+        ):
+            self._oracle.settle(self._faults.release_disks, self._faults.inject_bit_rot)
         else:
             reason = "A client is still waiting for an answer."
-            if self._clients.idle():
+            if self._clients.is_idle():
                 reason = f"Only these nodes run: {', '.join(world.running())}."
-            message = f"Not settled {SETTLE_S:g} s after the last fault. {reason}"
-            self._tally.broken("I6", world.elapsed(), message)
-        self._settled_after = world.schedule.now - started_at
-        self._notes.trace_violations()
+            message = f"Not settled {SETTLE_TIMEOUT_S:g} s after the last fault. {reason}"
+            self._tally.record_violation("I6", world.elapsed(), message)
+        self._settle_time_s = world.schedule.now - started_at
+        self._observations.trace_violations()

@@ -30,7 +30,7 @@ def run_seeds(module: str, make_scenario: Callable[[int], Scenario]) -> int:
     parser.add_argument("--seeds", type=int, default=20, help="the number of seeds")
     parser.add_argument("--start", type=int, default=1, help="the first seed")
     arguments = parser.parse_args()
-    node_logs.silence()
+    node_logs.silence_logs()
     failures = 0
     events = Counter[str]()
     for seed in range(arguments.start, arguments.start + arguments.seeds):

@@ -15,10 +15,10 @@ from typing import Any
 
 import attrs
 
-SEED_S = 900.0
+SEED_TIMEOUT_S = 900.0
 """Wall-clock timeout per seed. It detects a hang, even if a seed gets little of a busy CPU."""
 
-_BEGUN = "begun"
+_STARTED = "begun"
 _spawn = multiprocessing.get_context("spawn")
 
 
@@ -27,43 +27,43 @@ class Crash:
     """A failure of the simulator itself."""
 
     seed: int
-    text: str
+    message: str
 
 
-Work = Callable[[int], Any]
+SeedFunction = Callable[[int], Any]
 """The function that workers call for each seed. It must be importable, so module-level."""
 
 
 @attrs.define(eq=False)
-class _Child:
+class _Worker:
     process: Any
     pipe: Connection
     seed: int = 0
-    since: float = float("inf")
+    started_at: float = float("inf")
     """Real time at which the worker started its current seed."""
 
 
-def over_seeds(
+def map_seeds(
     seeds: Iterable[int],
     jobs: int,
-    run_seed: Work,
+    run_seed: SeedFunction,
     initializer: Callable[[], object],
     *,
-    limit: float = SEED_S,
+    timeout_s: float = SEED_TIMEOUT_S,
 ) -> Iterator[Any]:
     """Run `run_seed(seed)` in `jobs` processes, and yield each result or `Crash` as it completes.
 
     Each worker calls `initializer()` first. `timeout_s` applies to each seed.
     """
     remaining_seeds = iter(seeds)
-    workers: list[_Child] = []
+    workers: list[_Worker] = []
     try:
         for _ in range(jobs):
             workers += _start_worker(run_seed, initializer, remaining_seeds)
         while workers:
             wait([worker.pipe for worker in workers], timeout=1.0)
             for worker in list(workers):
-                result = _poll_result(worker, limit)
+                result = _poll_result(worker, timeout_s)
                 if result is None:
                     continue
                 yield result
@@ -71,7 +71,7 @@ def over_seeds(
                     workers.remove(worker)
                     workers += _start_worker(run_seed, initializer, remaining_seeds)
                 elif (seed := next(remaining_seeds, None)) is not None:
-                    _give(worker, seed)
+                    _assign_seed(worker, seed)
                 else:
                     workers.remove(worker)
                     worker.pipe.close()
@@ -83,8 +83,8 @@ def over_seeds(
 
 
 def _start_worker(
-    run_seed: Work, initializer: Callable[[], object], remaining_seeds: Iterator[int]
-) -> list[_Child]:
+    run_seed: SeedFunction, initializer: Callable[[], object], remaining_seeds: Iterator[int]
+) -> list[_Worker]:
     """Start a worker on the next seed. Return it in a list, which is empty if no seed is left."""
     seed = next(remaining_seeds, None)
     if seed is None:
@@ -93,16 +93,16 @@ def _start_worker(
     process = _spawn.Process(
         target=_worker_main, args=(worker_pipe, run_seed, initializer), daemon=True
     )
-    with _interrupts_held_back():
+    with _blocking_interrupts():
         process.start()
     worker_pipe.close()
-    worker = _Child(process, parent_pipe)
-    _give(worker, seed)
+    worker = _Worker(process, parent_pipe)
+    _assign_seed(worker, seed)
     return [worker]
 
 
 @contextmanager
-def _interrupts_held_back() -> Iterator[None]:
+def _blocking_interrupts() -> Iterator[None]:
     """Block SIGINT for the duration of the context.
 
     Workers inherit the signal mask, so Ctrl-C during their imports prints no traceback.
@@ -115,25 +115,25 @@ def _interrupts_held_back() -> Iterator[None]:
         signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
 
 
-def _give(worker: _Child, seed: int) -> None:
+def _assign_seed(worker: _Worker, seed: int) -> None:
     worker.seed = seed
-    worker.since = float("inf")
+    worker.started_at = float("inf")
     worker.pipe.send(seed)
 
 
-def _poll_result(worker: _Child, timeout_s: float) -> Any:
+def _poll_result(worker: _Worker, timeout_s: float) -> Any:
     """Return the worker's result or a `Crash`, or None if the worker is still busy."""
     try:
         if worker.pipe.poll():
             result = worker.pipe.recv()
-            if result != _BEGUN:
+            if result != _STARTED:
                 return result
-            worker.since = time.perf_counter()
+            worker.started_at = time.perf_counter()
     except (EOFError, OSError):
         worker.process.join()
         worker.pipe.close()
         return Crash(worker.seed, f"its process ended with status {worker.process.exitcode}")
-    if time.perf_counter() - worker.since > timeout_s:
+    if time.perf_counter() - worker.started_at > timeout_s:
         worker.process.kill()
         worker.process.join()
         worker.pipe.close()
@@ -141,7 +141,9 @@ def _poll_result(worker: _Child, timeout_s: float) -> Any:
     return None
 
 
-def _worker_main(pipe: Connection, run_seed: Work, initializer: Callable[[], object]) -> None:
+def _worker_main(
+    pipe: Connection, run_seed: SeedFunction, initializer: Callable[[], object]
+) -> None:
     # The parent stops its children itself.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     initializer()
@@ -151,7 +153,7 @@ def _worker_main(pipe: Connection, run_seed: Work, initializer: Callable[[], obj
             seed = pipe.recv()
         except EOFError:
             return
-        pipe.send(_BEGUN)
+        pipe.send(_STARTED)
         try:
             result = run_seed(seed)
         except Exception:

@@ -31,8 +31,8 @@ from dynamo.sim.world.world import World
 
 BUCKET = "b"
 """The bucket that all `Cluster` methods use."""
-PATIENCE_S = 15.0
-START_S = 10.0
+REQUEST_TIMEOUT_S = 15.0
+START_TIMEOUT_S = 10.0
 
 
 @attrs.frozen
@@ -74,8 +74,8 @@ class Cluster:
     ) -> None:
         hosts = [f"n{number}" for number in range(1, size + 1)]
         counts = dict.fromkeys(hosts, processes) if isinstance(processes, int) else processes
-        self.world = World(seed, size, settings=settings, write=self._show, processes=counts)
-        self._shown = False
+        self.world = World(seed, size, settings=settings, write=self._print_trace, processes=counts)
+        self._prints_trace = False
         self._client = HttpClient(Reactor(self.world.client_machine("client", 1)))
         for name in self.world.names:
             self.world.start(name)
@@ -103,64 +103,66 @@ class Cluster:
         the node that stores it. `options` are query parameters, such as `w=1` or `quorum="strict"`.
         """
         content = body.encode() if isinstance(body, str) else body
-        self._ask(at, self._on(b"PUT", key, options, context, content))
+        self._send_request(at, self._object_request(b"PUT", key, options, context, content))
 
     def delete(self, key: str, *, at: str = "", context: str = "", **options: Any) -> None:
         """Delete the siblings that `context` covers, or all known ones. Arguments as for `put`."""
-        self._ask(at, self._on(b"DELETE", key, options, context))
+        self._send_request(at, self._object_request(b"DELETE", key, options, context))
 
     def get(self, key: str, *, at: str = "", **options: Any) -> Found:
         """Return all siblings of a key, and their context. The arguments are those of `put`."""
-        response = self._ask(at, self._on(b"GET", key, options), (200, 300, 404))
+        response = self._send_request(
+            at, self._object_request(b"GET", key, options), (200, 300, 404)
+        )
         siblings = [response.body] if response.status == 200 else []
         if response.status == 300:
             # Status 300 only lists the siblings, so get each of them.
             for version in msgspec.json.decode(response.body)["versions"]:
-                request = self._on(b"GET", key, {**options, "version": version["id"]})
-                siblings.append(self._ask(at, request, (200,)).body)
+                request = self._object_request(b"GET", key, {**options, "version": version["id"]})
+                siblings.append(self._send_request(at, request, (200,)).body)
         return Found(siblings, response.context, response.header(b"x-dynamo-replicas"))
 
     def ask(self, path: str, *, at: str = "", method: str = "GET") -> Any:
         """Request a path such as `/v1/cluster`, and return the decoded JSON."""
         request = request_bytes(method.encode(), path.encode(), [])
-        return msgspec.json.decode(self._ask(at, request).body)
+        return msgspec.json.decode(self._send_request(at, request).body)
 
     # Faults and time.
 
     def kill(self, name: str) -> None:
         """Kill a node, as with SIGKILL."""
-        for member in self._members(name, running=True):
+        for member in self._expand_name(name, running=True):
             self.world.kill(member)
 
     def stop(self, name: str) -> None:
         """Stop a node gracefully, as with SIGTERM, waiting up to 60 virtual seconds."""
-        stops = [self.world.stop(member) for member in self._members(name, running=True)]
+        stops = [self.world.stop(member) for member in self._expand_name(name, running=True)]
         deadline = self.world.schedule.now + 60
         self.world.schedule.run_while(lambda: not all(stop.called for stop in stops), deadline)
 
     def start(self, name: str) -> None:
         """Restart a node with its existing data."""
-        for member in self._members(name, running=False):
+        for member in self._expand_name(name, running=False):
             self.world.start(member)
 
     def pause(self, name: str) -> None:
         """Pause a node's process, as SIGSTOP does."""
-        for member in self._members(name):
+        for member in self._expand_name(name):
             self.world.hosts[member].machine.pause()
 
     def resume(self, name: str) -> None:
         """Resume a paused node."""
-        for member in self._members(name):
+        for member in self._expand_name(name):
             self.world.hosts[member].machine.resume()
 
     def cut(self, *names: str) -> None:
         """Partition these nodes from all others. Clients can still reach every node."""
-        for path in self._paths(names):
+        for path in self._partition_paths(names):
             path.cut = True
 
     def heal(self, *names: str) -> None:
         """Heal the network partition of these nodes, or of all nodes if none is given."""
-        for path in self._paths(names or self.world.names):
+        for path in self._partition_paths(names or self.world.names):
             self.world.network.open(path)
 
     def set_message_cost(self, seconds: float) -> None:
@@ -176,23 +178,23 @@ class Cluster:
 
     def trace(self, on: bool = True) -> None:
         """Turn printing of all network traffic and logs on or off."""
-        self._shown = self.world.trace.on = on
+        self._prints_trace = self.world.trace.on = on
 
     # Internals.
 
-    def _show(self, line: str) -> None:
-        if self._shown:
+    def _print_trace(self, line: str) -> None:
+        if self._prints_trace:
             print(line.rstrip("\n"))
 
-    def _members(self, name: str, running: bool | None = None) -> list[str]:
+    def _expand_name(self, name: str, running: bool | None = None) -> list[str]:
         """Expand a host or process name to process names, optionally filtered by `running`."""
         world = self.world
         names = world.processes_of(name) if is_first(name) else [name.removesuffix("/1")]
         return [n for n in names if running in (None, world.hosts[n].node is not None)]
 
-    def _paths(self, names: Iterable[str]) -> list[Any]:
+    def _partition_paths(self, names: Iterable[str]) -> list[Any]:
         ip_by_name = {name: host.machine.ip for name, host in self.world.hosts.items()}
-        selected_ips = [ip_by_name[n] for name in names for n in self._members(name)]
+        selected_ips = [ip_by_name[n] for name in names for n in self._expand_name(name)]
         all_ips = list(ip_by_name.values())
         # If every node was selected, use the links between the selected nodes.
         other_ips = [address for address in all_ips if address not in selected_ips] or all_ips
@@ -200,30 +202,32 @@ class Cluster:
 
     def _make_bucket(self) -> None:
         # Nodes reject requests until they have discovered each other.
-        deadline = self.world.schedule.now + START_S
+        deadline = self.world.schedule.now + START_TIMEOUT_S
         while True:
             try:
-                self._ask("", requests.put_bucket(BUCKET, BucketProperties()), (200, 201))
+                self._send_request("", requests.put_bucket(BUCKET, BucketProperties()), (200, 201))
                 return
             except RequestFailed:
                 if self.world.schedule.now > deadline:
                     raise
                 self.run(0.5)
 
-    def _on(
+    def _object_request(
         self, method: bytes, key: str, options: dict[str, Any], context: str = "", body: bytes = b""
     ) -> bytes:
         parameters = {name: str(value) for name, value in options.items()}
         headers = [(b"X-Dynamo-Context", context.encode())] if context else []
-        return requests.on_object(method, BUCKET, key, parameters, headers, body)
+        return requests.object_request(method, BUCKET, key, parameters, headers, body)
 
-    def _ask(
+    def _send_request(
         self, coordinator: str, request: bytes, expected_statuses: Iterable[int] = range(200, 300)
     ) -> Response:
         name = coordinator or next(iter(self.world.running()), self.world.names[0])
         if name not in self.world.hosts:
             raise RequestFailed(f"There is no node {name}, only {', '.join(self.world.names)}")
-        pending_response = self._client.ask(self.world.address(name), request, seconds=PATIENCE_S)
+        pending_response = self._client.send(
+            self.world.address(name), request, timeout_s=REQUEST_TIMEOUT_S
+        )
         response = self.world.schedule.wait(pending_response)
         if response.failed:
             raise RequestFailed(f"{name} did not answer: {response.failed}")
@@ -233,5 +237,5 @@ class Cluster:
 
 
 if __name__ == "__main__":
-    node_logs.silence()
+    node_logs.silence_logs()
     print(__doc__)

@@ -21,11 +21,11 @@ T = TypeVar("T")
 TAIL_S = 2.0
 """Seconds that a shortened plan lasts after its last event."""
 
-BRIEF_S = 0.05
+FAULT_MIN_S = 0.05
 """Fault durations are not halved below this value."""
 
 
-class Spent(Exception):
+class BudgetExhausted(Exception):
     """The shrinker's budget of runs or time is exhausted."""
 
 
@@ -35,64 +35,66 @@ class Shrinker:
         still_fails: Callable[[Plan], bool],
         *,
         runs_max: int,
-        expired: Callable[[], bool] = lambda: False,
-        told: Callable[[Plan], object] = lambda plan: None,
+        is_expired: Callable[[], bool] = lambda: False,
+        on_progress: Callable[[Plan], object] = lambda plan: None,
     ) -> None:
         """`still_fails(plan)` runs a plan. It is called at most `runs_max` times, and not after
         `is_expired()` is true. `on_progress(plan)` is called with each smaller plan."""
-        self._fails = still_fails
+        self._still_fails = still_fails
         self._runs_max = runs_max
-        self._expired = expired
-        self._told = told
+        self._is_expired = is_expired
+        self._on_progress = on_progress
         self.runs = 0
-        self.best: Plan | None = None
+        self.smallest_plan: Plan | None = None
         """The smallest failing plan so far."""
 
     def shrink(self, plan: Plan) -> Plan:
         """Return the smallest failing plan that was found. `plan` itself must fail."""
-        self.best = plan
+        self.smallest_plan = plan
         reducers = (
-            partial(self._fewer, "faults"),
-            partial(self._fewer, "operations"),
-            self._shorter,
+            partial(self._remove_events, "faults"),
+            partial(self._remove_events, "operations"),
+            self._shorten_durations,
         )
         try:
             while True:
-                previous_plan = self.best
+                previous_plan = self.smallest_plan
                 for reducer in reducers:
-                    for smaller_plan in reducer(self.best):
-                        self.best = smaller_plan
-                        self._told(smaller_plan)
-                if self.best == previous_plan:
+                    for smaller_plan in reducer(self.smallest_plan):
+                        self.smallest_plan = smaller_plan
+                        self._on_progress(smaller_plan)
+                if self.smallest_plan == previous_plan:
                     break
-        except Spent:
+        except BudgetExhausted:
             pass
-        return self.best
+        return self.smallest_plan
 
-    def _try(self, plan: Plan) -> bool:
-        if self.runs >= self._runs_max or self._expired():
-            raise Spent
+    def _try_plan(self, plan: Plan) -> bool:
+        if self.runs >= self._runs_max or self._is_expired():
+            raise BudgetExhausted
         self.runs += 1
-        return self._fails(plan)
+        return self._still_fails(plan)
 
-    def _fewer(self, field: str, plan: Plan) -> Iterator[Plan]:
+    def _remove_events(self, field: str, plan: Plan) -> Iterator[Plan]:
         def with_events(events: Sequence[Any]) -> Plan:
             changes: dict[str, Any] = {field: tuple(events)}
             return attrs.evolve(plan, **changes)
 
         return map(
             with_events,
-            subsets(getattr(plan, field), lambda subset: self._try(with_events(subset))),
+            failing_subsets(
+                getattr(plan, field), lambda subset: self._try_plan(with_events(subset))
+            ),
         )
 
-    def _shorter(self, plan: Plan) -> Iterator[Plan]:
+    def _shorten_durations(self, plan: Plan) -> Iterator[Plan]:
         for number in range(len(plan.faults)):
-            while plan.faults[number].seconds / 2 >= BRIEF_S:
+            while plan.faults[number].seconds / 2 >= FAULT_MIN_S:
                 fault = plan.faults[number]
                 shorter_fault = attrs.evolve(fault, seconds=round(fault.seconds / 2, 3))
                 faults = (*plan.faults[:number], shorter_fault, *plan.faults[number + 1 :])
                 smaller_plan = attrs.evolve(plan, faults=faults)
-                if not self._try(smaller_plan):
+                if not self._try_plan(smaller_plan):
                     break
                 plan = smaller_plan
                 yield plan
@@ -101,11 +103,11 @@ class Shrinker:
             [*end_times, *(operation.at for operation in plan.operations)], default=0.0
         )
         truncated_plan = attrs.evolve(plan, seconds=round(last_event_at + TAIL_S, 3))
-        if truncated_plan.seconds < plan.seconds and self._try(truncated_plan):
+        if truncated_plan.seconds < plan.seconds and self._try_plan(truncated_plan):
             yield truncated_plan
 
 
-def subsets(
+def failing_subsets(
     items: Sequence[T], still_fails: Callable[[Sequence[T]], bool]
 ) -> Iterator[Sequence[T]]:
     """Yield shrinking subsets of `items` that still fail (ddmin). The last one is 1-minimal."""
@@ -135,20 +137,20 @@ def from_json(data: bytes) -> Plan:
     return msgspec.json.decode(data, type=Plan)
 
 
-def in_words(plan: Plan) -> list[str]:
+def format_plan(plan: Plan) -> list[str]:
     """Format a plan as a chronological list of lines."""
-    lines = [(fault.at, _fault(fault)) for fault in plan.faults]
-    lines += [(operation.at, _operation(operation)) for operation in plan.operations]
+    lines = [(fault.at, _format_fault(fault)) for fault in plan.faults]
+    lines += [(operation.at, _format_operation(operation)) for operation in plan.operations]
     heading = f"seed {plan.seed}: {plan.size} nodes, {plan.clients} clients, {plan.seconds:g} s"
     return [heading, *(f"{at:8.3f} {text}" for at, text in sorted(lines, key=lambda line: line[0]))]
 
 
-def _fault(fault: PlannedFault) -> str:
+def _format_fault(fault: PlannedFault) -> str:
     duration = f" for {fault.seconds:g} s" if fault.seconds else ""
     return f"{fault.kind} {', '.join(fault.targets)} {fault.amount:g}{duration}"
 
 
-def _operation(operation: Operation) -> str:
+def _format_operation(operation: Operation) -> str:
     details = [f"{operation.size} B"] if operation.size else []
     details += ["with context"] if operation.seen else []
     details += [f"{name}={value}" for name, value in operation.options.items()]

@@ -23,15 +23,17 @@ class TextCache(Generic[T]):
     """Memoizes the function `parse` for recent inputs."""
 
     def __init__(self, parse: Callable[..., T]) -> None:
-        self._make = parse
-        self.results = BoundedMap[tuple[str, ...], T](CHARS_MAX, lambda texts, _: _length(texts))
+        self._parse = parse
+        self.results = BoundedMap[tuple[str, ...], T](
+            CHARS_MAX, lambda texts, _: _entry_cost(texts)
+        )
 
     def __call__(self, *texts: str) -> T:
         parsed = self.results.get(texts)
         if parsed is None:
-            parsed = self.results[texts] = self._make(*texts)
+            parsed = self.results[texts] = self._parse(*texts)
         return parsed
 
 
-def _length(texts: tuple[str, ...]) -> int:
+def _entry_cost(texts: tuple[str, ...]) -> int:
     return ENTRY_CHARS + sum(map(len, texts))

@@ -24,7 +24,7 @@ def find_mistake(credential: str) -> str:
     return next((hint for pattern, hint in _MISTAKES if re.search(pattern, credential)), "")
 
 
-def tidy_key(text: str) -> str:
+def normalize_key(text: str) -> str:
     """Normalize a quoted or colon-separated access key to ID.SECRET. Other input is unchanged."""
     match = re.fullmatch(rf"({_ID})[.:](\S+)", unquote(text))
     return f"{match[1]}.{match[2]}" if match else text

@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-MARK = "\ufeff"
+BOM = "\ufeff"
 """The byte order mark."""
 
 _ENCODINGS = (
@@ -55,7 +55,7 @@ class BadText(ValueError):
     def __init__(self, line: int, reason: str) -> None:
         super().__init__(reason.replace(";", f" in line {line};", 1))
         self.line = line
-        self.why = reason
+        self.reason = reason
 
 
 def decode_text(data: bytes) -> str:
@@ -68,12 +68,12 @@ def decode_text(data: bytes) -> str:
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
         raise BadText(line, "is not UTF-8; save it as UTF-8")
-    return text.lstrip(MARK)
+    return text.lstrip(BOM)
 
 
 def unquote(text: str) -> str:
     """Strip surrounding whitespace and quotes, which env files may leave in a value."""
-    text = text.strip().lstrip(MARK)
+    text = text.strip().lstrip(BOM)
     is_quoted = len(text) > 1 and text[0] == text[-1] and text[0] in "\"'"
     return text[1:-1].strip() if is_quoted else text
 

@@ -15,8 +15,8 @@ from dynamo.text.decoding import BadText, decode_text
 _BEGIN = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----")
 _CERTIFICATES = ("CERTIFICATE", "X509 CERTIFICATE")
 _KEYS = ("PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY", "DSA PRIVATE KEY")
-_LOCKED = "ENCRYPTED PRIVATE KEY"
-_OTHERS = {
+_ENCRYPTED_KEY = "ENCRYPTED PRIVATE KEY"
+_LABEL_DESCRIPTIONS = {
     "OPENSSH": "has an SSH key",
     "REQUEST": "has a certificate signing request",
     "PRIVATE KEY": "has a private key",
@@ -34,7 +34,7 @@ _DER = (
     (_SEQUENCE + rb"\x02\x01\0\x30", "PRIVATE KEY"),
     (_SEQUENCE + rb"\x02\x01\0\x02", "RSA PRIVATE KEY"),
     (_SEQUENCE + rb"\x02\x01\x01\x04", "EC PRIVATE KEY"),
-    (_SEQUENCE * 2 + rb"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x05", _LOCKED),
+    (_SEQUENCE * 2 + rb"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x05", _ENCRYPTED_KEY),
     (_SEQUENCE * 2 + rb"\x06", "PUBLIC KEY"),
     (_SEQUENCE * 2 + rb"\x02\x01\0", "CERTIFICATE REQUEST"),
     (_SEQUENCE * 2, "CERTIFICATE"),
@@ -68,7 +68,7 @@ def read_certificates(data: bytes) -> str:
         _Block("CERTIFICATE", block.content) for block in blocks if block.label in _CERTIFICATES
     ]
     if not certificates:
-        raise _lacks("certificate", "CERTIFICATE", blocks)
+        raise _missing_block_error("certificate", "CERTIFICATE", blocks)
     return "".join(map(str, certificates))
 
 
@@ -78,15 +78,15 @@ def read_private_key(data: bytes) -> str:
     for block in blocks:
         if block.label in _KEYS:
             return str(block)
-        if block.label == _LOCKED:
+        if block.label == _ENCRYPTED_KEY:
             raise ValueError(
                 "is encrypted with a passphrase, which a node cannot prompt for; give a copy "
                 "without one, which `openssl pkey -in FILE -out COPY` creates"
             )
-    raise _lacks("private key", "PRIVATE KEY", blocks)
+    raise _missing_block_error("private key", "PRIVATE KEY", blocks)
 
 
-def _lacks(expected: str, label: str, blocks: list[_Block]) -> ValueError:
+def _missing_block_error(expected: str, label: str, blocks: list[_Block]) -> ValueError:
     first_label = blocks[0].label if blocks else ""
     if first_label == "PKCS12":
         return ValueError(
@@ -94,7 +94,11 @@ def _lacks(expected: str, label: str, blocks: list[_Block]) -> ValueError:
             "COPY` creates from it"
         )
     prefix = next(
-        (f"{description}, but" for word, description in _OTHERS.items() if word in first_label),
+        (
+            f"{description}, but"
+            for word, description in _LABEL_DESCRIPTIONS.items()
+            if word in first_label
+        ),
         "has",
     )
     return ValueError(
@@ -123,7 +127,7 @@ def _read_block(label: str, text: str) -> _Block:
     if not end:
         raise ValueError(f"lacks the line -----END {label}-----; copy all of it again")
     if "Proc-Type:" in body:
-        return _Block(_LOCKED, b"")
+        return _Block(_ENCRYPTED_KEY, b"")
     try:
         return _Block(label, base64.b64decode("".join(body.split()).encode(), validate=True))
     except (binascii.Error, UnicodeError):

@@ -61,15 +61,15 @@ def format_names(names: Iterable[str]) -> str:
     words = sorted(names)
     if len(words) > NAMES_MAX:
         words = [*words[: NAMES_MAX - 1], f"{len(words) - NAMES_MAX + 1} others"]
-    return _join(words)
+    return _join_words(words)
 
 
-def _join(words: Sequence[str]) -> str:
+def _join_words(words: Sequence[str]) -> str:
     *leading_words, last_word = words or [""]
     return f"{', '.join(leading_words)} and {last_word}" if leading_words else last_word
 
 
-def size(count: float | None) -> str:
+def render_size(count: float | None) -> str:
     """Return a number of bytes as text, such as 3.4 MB."""
     if count is None:
         return MISSING
@@ -79,12 +79,12 @@ def size(count: float | None) -> str:
     return f"{count:.0f} B"
 
 
-def number(count: int | None) -> str:
+def render_number(count: int | None) -> str:
     """Return a count with separators, such as 8,160."""
     return MISSING if count is None else f"{count:,}"
 
 
-def span(seconds: float) -> str:
+def render_duration(seconds: float) -> str:
     """Format a duration, such as "41 s" or "3 min"."""
     for unit, name, _ in _TIMES:
         if seconds >= 2 * unit:
@@ -92,7 +92,7 @@ def span(seconds: float) -> str:
     return f"{max(seconds, 0):.0f} s"
 
 
-def latency(seconds: float | None) -> str:
+def render_latency(seconds: float | None) -> str:
     """Format a latency, such as "0.4 ms", "12 ms" or "1.3 s"."""
     if seconds is None:
         return MISSING
@@ -100,9 +100,9 @@ def latency(seconds: float | None) -> str:
     return f"{value:.1f} {unit}" if value < 9.95 else f"{value:.0f} {unit}"
 
 
-def moment(iso: str | None, now: float, *, with_seconds: bool = False) -> str:
+def render_time(iso: str | None, now: float, *, with_seconds: bool = False) -> str:
     """Format an ISO timestamp in local time, such as "today 15:37". `now` is Unix time."""
-    seconds = epoch(iso)
+    seconds = parse_epoch(iso)
     if seconds is None:
         return MISSING
     local_time = datetime.fromtimestamp(seconds)
@@ -115,7 +115,7 @@ def moment(iso: str | None, now: float, *, with_seconds: bool = False) -> str:
     )
 
 
-def epoch(iso: str | None) -> float | None:
+def parse_epoch(iso: str | None) -> float | None:
     """Return an ISO time in seconds since the epoch, or None if it is missing or not valid."""
     try:
         return datetime.fromisoformat(iso).timestamp() if iso else None
@@ -139,7 +139,7 @@ def format_access_key(key_id: str, name: str) -> str:
     return f"{name} ({key_id})" if name and name != key_id else key_id
 
 
-def names(all_names: Sequence[str], limit: int = 12) -> str:
+def render_names(all_names: Sequence[str], limit: int = 12) -> str:
     """Return names as part of a sentence, such as "n1, n2 and n3"."""
     words = [
         printable(name if len(name) <= 100 else f"{name[:50]}…{name[-50:]}")
@@ -147,7 +147,7 @@ def names(all_names: Sequence[str], limit: int = 12) -> str:
     ]
     if len(all_names) > limit:
         words.append(f"{len(all_names) - limit:,} more")
-    return _join(words)
+    return _join_words(words)
 
 
 def printable(text: str) -> str:

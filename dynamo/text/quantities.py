@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping
 from fractions import Fraction
 
-from dynamo.text.decoding import MARK, has_variable, unquote
+from dynamo.text.decoding import BOM, has_variable, unquote
 
 CHARS_MAX = 100
 """The maximum input length, which bounds parsing time."""
@@ -37,7 +37,7 @@ _SECONDS = {
     )
     for word in words.split()
 }
-_TRUTHS = {
+_BOOLEANS = {
     **dict.fromkeys(("true", "yes", "on", "1"), True),
     **dict.fromkeys(("false", "no", "off", "0"), False),
 }
@@ -66,10 +66,10 @@ def read_share(text: str) -> float:
     return float(_read_amount(text, units, "is not a fraction; write it like 0.8 or 80%"))
 
 
-def read_whole(text: str) -> int:
+def read_integer(text: str) -> int:
     """Parse an integer such as "3", "3.0" or "10,000"."""
     refusal = "is not a whole number; write it like 3"
-    amount = _read_amount(text, {"": 1}, refusal, is_whole=True)
+    amount = _read_amount(text, {"": 1}, refusal, is_integer=True)
     if amount.denominator != 1:
         raise NoQuantity(refusal)
     return int(amount)
@@ -78,18 +78,18 @@ def read_whole(text: str) -> int:
 def read_size(text: str) -> int:
     """Parse a size such as "500MB", "1.5 tb" or "10GiB" into bytes. A kB is 1000 bytes."""
     refusal = "is not a size; write it like 500MB or 1.5TiB"
-    return round(_read_amount(_unsigned(text), _BYTES, refusal, is_whole=True))
+    return round(_read_amount(_require_unsigned(text), _BYTES, refusal, is_integer=True))
 
 
 def read_rate(text: str) -> int:
     """Parse a rate such as "10MB/s", "10MB" or "80 Mbit/s" into bytes per second."""
-    text = _unsigned(text)
+    text = _require_unsigned(text)
     size = _PER_SECOND.sub("", text)
     if size.endswith("b") and "/" in text and size != size.lower():
         raise ValueError(f"may mean bits or bytes; write {size}it/s or {size[:-1]}B/s")
     bits = re.search(r"(?i:bits?)$" if "ps" not in text[-2:] else r"b$", size)
     refusal = "is not a rate; write it like 10MB/s or 80Mbit/s"
-    amount = _read_amount(size[: bits.start()] if bits else size, _BYTES, refusal, is_whole=True)
+    amount = _read_amount(size[: bits.start()] if bits else size, _BYTES, refusal, is_integer=True)
     return round(amount / 8 if bits else amount)
 
 
@@ -99,7 +99,7 @@ def read_duration(text: str, bare_unit_s: int | None = None) -> float:
     A bare number is multiplied by `bare_unit_s`. Pass that only if the field's name states the
     unit: a retention of "30" does not mean seconds.
     """
-    text = _unsigned(text)
+    text = _require_unsigned(text)
     refusal = "is not a duration; write it like 30s, 12h, 90d or 1h30m"
     if (number_match := _WITH_UNIT.fullmatch(text)) and not number_match["unit"]:
         if bare_unit_s is None:
@@ -111,7 +111,7 @@ def read_duration(text: str, bare_unit_s: int | None = None) -> float:
     end = 0
     while part := _PART_OF_TIME.match(text, end):
         if part[2] == "M" or part[2].lower().startswith("mo"):
-            raise ValueError(f"may mean months, which differ in length; {_advise_unit(part[1])}")
+            raise ValueError(f"may mean months, which differ in length; {_suggest_unit(part[1])}")
         if part[2].lower() not in _SECONDS:
             raise ValueError(refusal)
         seconds += _read_digits(part[1], refusal) * _SECONDS[part[2].lower()]
@@ -127,15 +127,15 @@ def refuse_ambiguous_minutes(text: str) -> None:
     Call this wherever a duration deletes data. In "1h30m" and "5m30s" the meaning is clear, and
     so it is from "1440m" on, which would be 120 years.
     """
-    parts = _PART_OF_TIME.findall(_tidy(text))
+    parts = _PART_OF_TIME.findall(_normalize(text))
     units = [None, *(_SECONDS.get(unit.lower()) for _, unit in parts), None]
     for (count, unit), previous_unit, next_unit in zip(parts, units, units[2:], strict=False):
         is_large = count.isdecimal() and int(count) >= DAY_S // 60
         if unit == "m" and not is_large and previous_unit != 3600 and next_unit != 1:
-            raise ValueError(f"may mean minutes or months; {_advise_unit(count)}")
+            raise ValueError(f"may mean minutes or months; {_suggest_unit(count)}")
 
 
-def _advise_unit(count: str) -> str:
+def _suggest_unit(count: str) -> str:
     if count.isdecimal() and len(count) < 10:
         return f"write {count}min for minutes, or {int(count) * 30}d for {count} x 30 days"
     return "write min for minutes, or d for days"
@@ -157,56 +157,58 @@ def read_days(text: str) -> int:
 
 def read_boolean(text: str) -> bool:
     """Parse a boolean such as "true", "No" or "on"."""
-    word = _tidy(text).lower()
-    if word not in _TRUTHS:
+    word = _normalize(text).lower()
+    if word not in _BOOLEANS:
         raise NoQuantity("is neither true nor false; write one of these words")
-    return _TRUTHS[word]
+    return _BOOLEANS[word]
 
 
-def _tidy(text: str) -> str:
+def _normalize(text: str) -> str:
     """Normalize whitespace and strip surrounding quotes."""
     if len(text) > CHARS_MAX:
         raise NoQuantity("is too long; write a number")
-    text = unquote(" ".join(text.replace(MARK, "").split()))
+    text = unquote(" ".join(text.replace(BOM, "").split()))
     if has_variable(text):
         raise ValueError("is an unexpanded variable; write its value")
     return text
 
 
-def _unsigned(text: str) -> str:
-    text = _tidy(text)
+def _require_unsigned(text: str) -> str:
+    text = _normalize(text)
     if re.match(r"[-−] ?[0-9.]", text):
         raise ValueError("is negative; leave out the minus")
     return text
 
 
 def _read_amount(
-    text: str, units: Mapping[str, int | Fraction], refusal: str, *, is_whole: bool = False
+    text: str, units: Mapping[str, int | Fraction], refusal: str, *, is_integer: bool = False
 ) -> Fraction:
-    """Parse a number and multiply it by its unit. Set `is_whole` for counts, such as bytes."""
-    match = _WITH_UNIT.fullmatch(_tidy(text))
+    """Parse a number and multiply it by its unit. Set `is_integer` for counts, such as bytes."""
+    match = _WITH_UNIT.fullmatch(_normalize(text))
     if match is None:
         raise NoQuantity(refusal)
     unit = units.get(match["unit"].lower())
     if unit is None:
         raise ValueError(refusal)
-    return _read_digits(match["number"], refusal, is_whole=is_whole and unit == 1) * unit
+    return _read_digits(match["number"], refusal, is_integer=is_integer and unit == 1) * unit
 
 
-def _read_digits(text: str, refusal: str, *, is_whole: bool = False) -> Fraction:
+def _read_digits(text: str, refusal: str, *, is_integer: bool = False) -> Fraction:
     """Parse a number that may contain a decimal comma or thousands separators."""
     text = text.lower().replace("_", "")
     if groups := _GROUPS.fullmatch(text):
-        is_grouped = groups[2] or groups[1] in " '" or (groups[1] == "," and is_whole)
+        is_grouped = groups[2] or groups[1] in " '" or (groups[1] == "," and is_integer)
         if is_grouped:
             return Fraction(text.replace(groups[1], ""))
-        if groups[1] == "," or is_whole:
-            raise _two_meanings(text, text.replace(",", ".").rstrip("0").removesuffix("."))
+        if groups[1] == "," or is_integer:
+            raise _ambiguous_number_error(
+                text, text.replace(",", ".").rstrip("0").removesuffix(".")
+            )
     text = text.replace(",", ".")
     if not _PLAIN.fullmatch(text):
         raise NoQuantity(refusal)
     return Fraction(text)
 
 
-def _two_meanings(text: str, decimal: str) -> ValueError:
+def _ambiguous_number_error(text: str, decimal: str) -> ValueError:
     return ValueError(f"is ambiguous; write {re.sub('[.,]', '', text)} or {decimal}")

@@ -134,9 +134,9 @@ def _find_month(word: str) -> int:
 
 def timestamp(wall_ms: int) -> str:
     """Format milliseconds since the epoch as RFC 3339 in UTC, with milliseconds."""
-    return f"{_second(wall_ms // 1000)}.{wall_ms % 1000:03d}Z"
+    return f"{_format_second(wall_ms // 1000)}.{wall_ms % 1000:03d}Z"
 
 
 @lru_cache(maxsize=64)
-def _second(seconds: int) -> str:
+def _format_second(seconds: int) -> str:
     return datetime.fromtimestamp(seconds, UTC).replace(tzinfo=None).isoformat()

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from urllib.parse import quote, urlsplit
 
 _PORTS = {"http": 80, "https": 443}
-_AS_IT_IS = "/?%:@!$&'()*+,;="
+_SAFE_CHARACTERS = "/?%:@!$&'()*+,;="
 
 
 class TargetUrl(NamedTuple):
@@ -43,7 +43,7 @@ def parse_url(text: str) -> TargetUrl:
         parts = urlsplit(text)
         host = (parts.hostname or "").encode("idna").decode()
         port = parts.port
-        path = quote((parts.path or "/") + (parts.query and f"?{parts.query}"), _AS_IT_IS)
+        path = quote((parts.path or "/") + (parts.query and f"?{parts.query}"), _SAFE_CHARACTERS)
     except ValueError:
         raise ValueError("has no valid host and port; use e.g. http://192.0.2.7:8080/") from None
     if parts.scheme not in _PORTS or not re.fullmatch(r"[\w.:-]+", host) or port == 0:

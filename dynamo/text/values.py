@@ -27,7 +27,7 @@ _READERS: dict[object, Callable[[str], object]] = {
     "seconds": quantities.read_seconds,
     "days": quantities.read_days,
     "share": quantities.read_share,
-    inspect.IntType: quantities.read_whole,
+    inspect.IntType: quantities.read_integer,
     inspect.FloatType: quantities.read_number,
     inspect.BoolType: quantities.read_boolean,
 }
@@ -38,7 +38,7 @@ describe_type: Callable[[Any], inspect.Type] = cache(inspect.type_info)
 """A cached `msgspec.inspect.type_info`. Uncached calls take up to a millisecond."""
 
 
-class Misread(ValueError):
+class MalformedQuantity(ValueError):
     """A value that resembles a quantity but cannot be parsed."""
 
     def __init__(self, path: str, value: str, reason: str) -> None:
@@ -51,7 +51,7 @@ class Misread(ValueError):
 def read_values(value: object, field_type: inspect.Type, path: str = "") -> Any:
     """Recursively convert strings to the numbers, booleans and literals that `field_type` expects.
 
-    A malformed quantity raises `Misread`. Other mismatches are left to `msgspec.convert`.
+    A malformed quantity raises `MalformedQuantity`. Other mismatches are left to `msgspec.convert`.
     """
     choices = list_choices(field_type)
     if isinstance(value, str):
@@ -107,5 +107,5 @@ def _read_text(text: str, choices: list[tuple[inspect.Type, str]], path: str) ->
             except quantities.NoQuantity:
                 continue
             except ValueError as error:
-                raise Misread(path, text, str(error)) from None
+                raise MalformedQuantity(path, text, str(error)) from None
     return text

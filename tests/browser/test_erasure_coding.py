@@ -23,7 +23,9 @@ def test_a_scheme_is_set_and_its_fragments_are_shown(
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     cluster = ServedCluster(4)
     cluster.fill("photos")
-    cluster._ask("", requests.on_object(b"PUT", "photos", KEY, {}, [], content(2 * 1024**2)))
+    cluster._send_request(
+        "", requests.object_request(b"PUT", "photos", KEY, {}, [], content(2 * 1024**2))
+    )
 
     def dynamo(*args: str) -> str:
         return run_command(*args, url=cluster.url).output

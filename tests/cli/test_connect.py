@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.client.login import Login, store_login
-from dynamo.features.s3.commands.client_settings import S3_CLIENTS, settings_for
+from dynamo.features.s3.commands.client_settings import S3_CLIENTS, render_settings
 from tests.support.scripted_node import Reply, ScriptedNode, member, problem, run_command
 
 PAGE = Path(__file__).parents[2] / "docs/reference/s3.md"
@@ -19,7 +19,7 @@ def test_the_documentation_names_the_client(name: str) -> None:
 
 
 def test_the_documentation_shows_the_settings_of_one_client() -> None:
-    assert f"```ini\n{settings_for('aws', 'http://127.0.0.1:9001')}```" in PAGE.read_text()
+    assert f"```ini\n{render_settings('aws', 'http://127.0.0.1:9001')}```" in PAGE.read_text()
 
 
 def test_the_help_names_all_clients() -> None:
@@ -33,7 +33,7 @@ def test_connect_prints_the_address_of_the_node_that_was_asked_and_the_key(
     store.members = [member("n0", s3="s3.n0:9001"), {**store.members[0], "s3": "s3.n1:9001"}]
     monkeypatch.setenv("DYNAMO_KEY", "DK1.se.cret")
     result = run_command("connect", "rclone", url=store.url)
-    assert result.stdout == settings_for("rclone", "http://s3.n1:9001", "DK1", "se.cret")
+    assert result.stdout == render_settings("rclone", "http://s3.n1:9001", "DK1", "se.cret")
     assert result.stderr == ""
 
 
@@ -42,7 +42,7 @@ def test_connect_takes_the_key_of_the_login(store: ScriptedNode) -> None:
     store.members = [{**store.members[0], "s3": "s3.n1:9001"}]
     store_login(Login(store.url, "DK1.secret"))
     result = run_command("connect", "rclone")
-    assert result.stdout == settings_for("rclone", "http://s3.n1:9001", "DK1", "secret")
+    assert result.stdout == render_settings("rclone", "http://s3.n1:9001", "DK1", "secret")
 
 
 def test_connect_names_another_member_if_the_node_does_not_serve_s3(store: ScriptedNode) -> None:
@@ -50,7 +50,7 @@ def test_connect_names_another_member_if_the_node_does_not_serve_s3(store: Scrip
     dead = member("n2", s3="s3.n2:9001", liveness="dead")
     store.members += [dead, member("n3", s3=None), member("n4", s3="s3.n4:9001")]
     result = run_command("connect", "boto3", url=store.url)
-    assert result.stdout == settings_for("boto3", "http://s3.n4:9001")
+    assert result.stdout == render_settings("boto3", "http://s3.n4:9001")
     assert "YOUR-KEY-ID" in result.stderr
 
 
@@ -67,7 +67,7 @@ def test_connect_needs_no_admin_token(store: ScriptedNode) -> None:
     store.prepare("GET /v1/cluster", refusal)
     store.prepare("GET /v1/access", Reply(200, {"client": "key", "s3": "s3.n1:9001"}))
     result = run_command("connect", "boto3", url=store.url)
-    assert result.stdout == settings_for("boto3", "http://s3.n1:9001")
+    assert result.stdout == render_settings("boto3", "http://s3.n1:9001")
 
 
 @pytest.mark.parametrize(
@@ -101,7 +101,7 @@ def test_connect_explains_how_to_switch_s3_on(store: ScriptedNode) -> None:
 
 def test_no_node_is_asked_if_the_address_is_given() -> None:
     result = run_command("connect", "aws", "--s3", "https://s3.example.com", url="127.0.0.1:1")
-    assert result.stdout == settings_for("aws", "https://s3.example.com")
+    assert result.stdout == render_settings("aws", "https://s3.example.com")
 
 
 @pytest.mark.parametrize("client", S3_CLIENTS)

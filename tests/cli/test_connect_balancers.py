@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.config.client_certificates import issue
+from dynamo.config.client_certificates import issue_server_certificate
 from dynamo.features.s3.commands import connect
 from dynamo.features.s3.commands.balancers import haproxy
 from dynamo.features.s3.commands.balancers.discovery import UNKNOWN_NAME, find_upstreams
@@ -36,7 +36,7 @@ def test_a_cluster_without_s3_gets_no_s3_port(store, program):
 
 
 def test_haproxy_waits_as_long_for_a_tls_handshake_as_for_a_response():
-    text = haproxy.render(Upstreams([Upstream("n1", "127.0.0.1:8001", "")], "localhost"))
+    text = haproxy.render_config(Upstreams([Upstream("n1", "127.0.0.1:8001", "")], "localhost"))
     response, *_ = re.findall(r"timeout server (\w+)", text)
     assert re.findall(r"timeout connect (\w+)", text) == [response]
 
@@ -60,7 +60,7 @@ def test_remote_nodes_are_verified_by_a_name_that_all_cover(monkeypatch, handsha
     def get_certificate(address, timeout):
         if isinstance(outcome := handshakes[address[1] - 1], OSError):
             raise outcome
-        return issue("secret", "demo", outcome, 1.7e9).certificate.decode()
+        return issue_server_certificate("secret", "demo", outcome, 1.7e9).certificate.decode()
 
     monkeypatch.setattr(ssl, "get_server_certificate", get_certificate)
     members = [member(f"n{port}", api=f"192.0.2.1:{port}") for port in (1, 2)]

@@ -12,7 +12,7 @@ import pytest
 from blake3 import blake3
 
 from dynamo.cli.commands.cp import FAILURES_MAX
-from dynamo.client.upload import KEPT_BYTES
+from dynamo.client.upload import BUFFER_BYTES
 from tests.support.scripted_node import (
     FakeTime,
     Reply,
@@ -152,7 +152,7 @@ def test_file_modified_during_upload_is_reported(store: ScriptedNode) -> None:
     )
 
 
-@pytest.mark.parametrize("size", [0, 3, KEPT_BYTES, KEPT_BYTES + 3])
+@pytest.mark.parametrize("size", [0, 3, BUFFER_BYTES, BUFFER_BYTES + 3])
 @pytest.mark.long
 def test_the_standard_input_is_stored(store: ScriptedNode, size: int) -> None:
     data = os.urandom(size)
@@ -162,7 +162,7 @@ def test_the_standard_input_is_stored(store: ScriptedNode, size: int) -> None:
 
 def test_a_long_input_cannot_be_sent_twice(store: ScriptedNode) -> None:
     store.prepare("PUT /v1/buckets/photos/objects/x", Reply(200, b"....", breaks_after=1))
-    data = bytes(KEPT_BYTES + 1)
+    data = bytes(BUFFER_BYTES + 1)
     result = run_command("cp", "-", "photos/x", url=store.url, input=data)
     assert result.exit_code == 1
     assert "cannot be read a second time" in result.stderr

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.client.attempts import TRIES_MAX, WAITS_S_MAX
+from dynamo.client.attempts import ROUNDS_MAX, TOTAL_BACKOFF_MAX_S
 from dynamo.client.failure import Failure
 from dynamo.client.known_members import (
+    CLUSTERS_MAX,
     MEMBERS_MAX,
-    STARTS_MAX,
-    KnownCluster,
-    KnownMembers,
+    CachedCluster,
+    MemberCache,
     member_cache_file,
 )
 from dynamo.client.node_list import NodeList, node_url
@@ -130,23 +130,23 @@ def test_the_members_behind_a_tunnel_are_not_remembered(
 ) -> None:
     """Otherwise a command for this machine would reach them when the tunnel is closed."""
     store.members = [member("n1", api="192.0.2.1:8001"), member("n2", api="192.0.2.2:8001")]
-    nodes = NodeList(store.url, KnownMembers(str(tmp_path / "file")))
-    nodes.learn({**store.cluster, "members": store.members})
-    assert len(nodes.others(set())) == 3
+    nodes = NodeList(store.url, MemberCache(str(tmp_path / "file")))
+    nodes.learn_members({**store.cluster, "members": store.members})
+    assert len(nodes.failover_urls(set())) == 3
     assert not (tmp_path / "file").exists()
 
 
 def test_member_cache_is_private_and_bounded(tmp_path: Path) -> None:
     path = tmp_path / "state" / "dynamo" / "members.json"
-    known = KnownMembers(str(path))
-    for number in range(STARTS_MAX + 3):
+    known = MemberCache(str(path))
+    for number in range(CLUSTERS_MAX + 3):
         known.remember(
-            f"http://n{number}", KnownCluster("demo", ["http://a"] * (MEMBERS_MAX + 5), 1)
+            f"http://n{number}", CachedCluster("demo", ["http://a"] * (MEMBERS_MAX + 5), 1)
         )
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert stat.S_IMODE(path.parent.stat().st_mode) == 0o700
     stored = json.loads(path.read_text())
-    assert list(stored) == [f"http://n{number}" for number in range(3, STARTS_MAX + 3)]
+    assert list(stored) == [f"http://n{number}" for number in range(3, CLUSTERS_MAX + 3)]
     assert all(len(seen["members"]) == MEMBERS_MAX for seen in stored.values())
 
 
@@ -154,7 +154,7 @@ def test_member_cache_is_private_and_bounded(tmp_path: Path) -> None:
 def test_corrupt_member_cache_is_ignored(tmp_path: Path, text: str) -> None:
     path = tmp_path / "members.json"
     path.write_text(text)
-    assert KnownMembers(str(path)).find("http://a") is None
+    assert MemberCache(str(path)).find("http://a") is None
 
 
 def test_no_response_prints_one_sentence_and_exits_with_1() -> None:
@@ -167,7 +167,7 @@ def test_no_response_prints_one_sentence_and_exits_with_1() -> None:
 def test_the_command_proposes_no_new_node_if_one_was_used_here() -> None:
     """It is only down. A new node would take its place."""
     url = "http://127.0.0.1:1"
-    KnownMembers(member_cache_file()).remember(url, KnownCluster("c", [url], 0))
+    MemberCache(member_cache_file()).remember(url, CachedCluster("c", [url], 0))
     result = run_command("ls", url="127.0.0.1:1")
     assert "No node responds" in result.stderr
     assert "dynamo init" not in result.stderr
@@ -186,11 +186,11 @@ def test_the_command_gives_up_with_status_75(store: ScriptedNode) -> None:
     time = FakeTime()
     result = run_command("ls", url=store.url, time=time)
     assert (result.exit_code, result.stderr) == (75, "Too few answered.\n")
-    assert len(store.requests("GET", "/v1/buckets")) == TRIES_MAX
+    assert len(store.requests("GET", "/v1/buckets")) == ROUNDS_MAX
 
 
 def test_a_command_fails_immediately_if_retry_after_is_too_long(store: ScriptedNode) -> None:
-    wait = {"Retry-After": str(int(WAITS_S_MAX) + 1)}
+    wait = {"Retry-After": str(int(TOTAL_BACKOFF_MAX_S) + 1)}
     store.prepare("GET /v1/buckets", problem(503, "overloaded", "Later.", **wait))
     time = FakeTime()
     assert run_command("ls", url=store.url, time=time).exit_code == 75

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from dynamo.config.client_certificates import issue
+from dynamo.config.client_certificates import issue_server_certificate
 from tests.support.processes import ROOT, Cluster, free_ports
 from tests.support.scripted_node import NOW, run_command
 
@@ -55,7 +55,7 @@ async def test_an_empty_mount_point_for_the_chunks_is_reported(store, tmp_path) 
 
 @pytest.mark.parametrize(("host", "is_reported"), [("store.test", True), ("127.0.0.1", False)])
 def test_a_certificate_without_the_advertised_address_is_reported(store, host, is_reported) -> None:
-    Path("cert").write_bytes(issue("secret", "demo", [host], NOW).certificate)
+    Path("cert").write_bytes(issue_server_certificate("secret", "demo", [host], NOW).certificate)
     assert ("does not cover" in doctor(store, "tls: {cert: cert, key: key}").stdout) is is_reported
 
 

@@ -23,8 +23,8 @@ SECRET = "wJalrXUtnFEMI7MDENGbPxRfiCYEXAMPLEKEY1234567"
 def answers(monkeypatch: pytest.MonkeyPatch) -> dict[str, tuple[int, bytes]]:
     """Return the answers of nodes to a stranger, by path. No request leaves this process."""
     told: dict[str, tuple[int, bytes]] = {}
-    monkeypatch.setattr(seed_inquiry, "_get", lambda _, path: told.get(path, (None, b"")))
-    monkeypatch.setattr(seed_inquiry, "_certificate", lambda *_: b"")
+    monkeypatch.setattr(seed_inquiry, "_http_get", lambda _, path: told.get(path, (None, b"")))
+    monkeypatch.setattr(seed_inquiry, "_fetch_certificate", lambda *_: b"")
     monkeypatch.setattr(expand, "_other_members", lambda *_: [])
     return told
 

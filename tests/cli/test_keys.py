@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from dynamo.client.login import Login, login_file, present_login, read_login, store_login
+from dynamo.client.login import Login, effective_login, login_file, read_login, store_login
 from tests.support.scripted_node import Reply, ScriptedNode, problem, run_command
 
 KEY, TOKEN = "DKAAAAAAAAAAAAAAAAAAAA.secret", "the token of the operators"
@@ -210,12 +210,12 @@ def test_stored_credentials_stay_with_their_cluster() -> None:
     certificate authority has certified."""
     near, far, other = "http://127.0.0.1:8001", "https://n1:8001", "http://127.0.0.1:8002"
     store_login(Login(near, KEY, TOKEN))
-    assert present_login("").credentials(near, "/v1/buckets") == [KEY, TOKEN]
-    assert not present_login(other).has_credentials
-    assert not present_login(far).has_credentials
+    assert effective_login("").credentials(near, "/v1/buckets") == [KEY, TOKEN]
+    assert not effective_login(other).has_credentials
+    assert not effective_login(far).has_credentials
     store_login(Login(far, KEY, TOKEN, ca="PEM"))
-    assert present_login("https://n2:8001").key == KEY
-    assert not present_login(near).has_credentials
+    assert effective_login("https://n2:8001").key == KEY
+    assert not effective_login(near).has_credentials
 
 
 def test_secrets_are_not_sent_over_insecure_connections() -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.cli.setup.unit import _quoted
+from dynamo.cli.setup.unit import _quote_for_systemd
 from tests.support.scripted_node import ScriptedNode, run_command
 
 PATIENT = """
@@ -53,7 +53,7 @@ def test_the_unit_names_this_installation() -> None:
     [("/a/b", "/a/b"), ("/a b", '"/a b"'), ("/50%$x", "/50%%$$x"), ('/a"b\\c', '"/a\\"b\\\\c"')],
 )
 def test_paths_in_the_unit_are_quoted(path: str, word: str) -> None:
-    assert _quoted(path) == word
+    assert _quote_for_systemd(path) == word
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])

@@ -21,9 +21,9 @@ PARTS = st.sampled_from(
 
 def store(folder: TargetFolder, name: str, data: bytes = b"new") -> None:
     """Write a whole file."""
-    draft = folder.begin(name)
+    draft = folder.begin_file(name)
     draft.write(data)
-    folder.end(draft, complete=True)
+    folder.end_file(draft, complete=True)
 
 
 @given(st.lists(st.lists(PARTS, min_size=1, max_size=5).map("/".join), max_size=8))
@@ -69,11 +69,11 @@ def test_a_file_and_a_directory_of_one_name_are_explained(tmp_path: Path) -> Non
 def test_an_unfinished_file_leaves_nothing() -> None:
     Path("a").write_bytes(b"old")
     with TargetFolder(".") as folder:
-        draft = folder.begin("a")
+        draft = folder.begin_file("a")
         draft.write(b"ne")
         assert Path("a").read_bytes() == b"old"
     # A thread may go on for a moment after the command was interrupted.
-    folder.end(draft, complete=True)
+    folder.end_file(draft, complete=True)
     assert os.listdir() == ["a"]
     assert Path("a").read_bytes() == b"old"
 

@@ -18,7 +18,7 @@ import attrs
 import click
 import pytest
 
-from dynamo.client.terminal import Bar
+from dynamo.client.terminal import ProgressBar
 from tests.support.fork_server import install_signal_handlers
 from tests.support.interrupts import interrupted_at
 from tests.support.scripted_node import FakeTime, ScriptedNode, file_reply, member
@@ -83,7 +83,7 @@ def test_a_bar_appears_after_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
     screen, time = Terminal(), FakeTime()
     monkeypatch.setattr(sys, "stderr", screen)
     monkeypatch.setenv("TERM", "xterm")
-    with Bar(time.timing, in_bytes=True) as bar:
+    with ProgressBar(time.timing, in_bytes=True) as bar:
         bar.show("photos/cat.jpg", done=1_000_000, total=4_000_000)
         assert screen.getvalue() == ""
         time.slept.append(1.5)

@@ -11,7 +11,7 @@ import pytest
 from urllib3 import HTTPResponse
 
 from dynamo.client import Client, Failure
-from dynamo.client.attempts import TRIES_MAX
+from dynamo.client.attempts import ROUNDS_MAX
 from dynamo.client.balanced_nodes import AVOID_S, RECHECK_S
 from dynamo.client.network_errors import NetworkError
 from dynamo.client.transport import ConnectionPools, StreamedResponse
@@ -171,7 +171,7 @@ def test_more_addresses_add_no_attempts_in_an_overload(network):
     network.faults = dict.fromkeys("abc", "overloaded")
     with pytest.raises(Failure):
         network.write(network.connect())
-    assert (len(network.take_hosts()), network.time.slept) == (TRIES_MAX, [0.5, 1, 2, 4])
+    assert (len(network.take_hosts()), network.time.slept) == (ROUNDS_MAX, [0.5, 1, 2, 4])
 
 
 def test_an_address_that_may_not_get_the_key_is_only_a_fallback(network):

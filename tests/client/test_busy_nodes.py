@@ -8,7 +8,7 @@ from math import inf
 import pytest
 
 from dynamo.client import Client, Failure
-from dynamo.client.node_client import ANSWER_S
+from dynamo.client.node_client import READ_TIMEOUT_S
 from dynamo.client.queue_wait import QUEUE_S
 from dynamo.client.transport import SEND_BYTES
 from tests.cli.conftest import TIMEOUT_FACTOR, _own_environment, store
@@ -71,11 +71,12 @@ def test_a_node_that_fails_health_checks_is_left_after_the_read_timeout(
     store.prepare("GET /healthz", health)
     stall("recv", inf)
     Client([store.url, other.url], timing=time.timing).request("GET", "/v1/cluster")
-    assert time.timing.now() == ANSWER_S
+    assert time.timing.now() == READ_TIMEOUT_S
 
 
 @pytest.mark.parametrize(
-    ("timeout", "waited_s"), [(None, ANSWER_S + QUEUE_S + 0.5 + ANSWER_S), (20, 5 * 20 + 7.5)]
+    ("timeout", "waited_s"),
+    [(None, READ_TIMEOUT_S + QUEUE_S + 0.5 + READ_TIMEOUT_S), (20, 5 * 20 + 7.5)],
 )
 def test_the_wait_for_a_responsive_node_is_bounded(store, time, stall, timeout, waited_s):
     stall("send", inf)

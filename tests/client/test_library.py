@@ -53,7 +53,7 @@ def test_the_example_in_the_manual_runs(store: ScriptedNode) -> None:
 def test_any_key_is_stored_listed_and_deleted(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(paths, "PAGE", 3)
+    monkeypatch.setattr(paths, "PAGE_SIZE", 3)
     keys = sorted(["..", ".", "../../photos", "a//b/", "a b+%2F?#", "é☃", "a\nb"])
     for key in keys:
         client.put("photos", key, key.encode())

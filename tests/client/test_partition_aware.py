@@ -11,8 +11,8 @@ from urllib3 import HTTPResponse
 from dynamo.client import Client, Failure, NotFound
 from dynamo.client.balanced_nodes import AVOID_S, RECHECK_S
 from dynamo.client.network_errors import NetworkError
-from dynamo.client.node_client import quoted
-from dynamo.client.partition_aware import REFRESH_S, VERIFY_PAUSE_FACTOR, VERIFY_S
+from dynamo.client.node_client import quote_segment
+from dynamo.client.partition_aware import REFRESH_S, VERIFY_PAUSE_FACTOR, VERIFY_TIMEOUT_S
 from dynamo.client.transport import ConnectionPools, StreamedResponse
 from tests.cli.conftest import _own_environment
 from tests.features.access.policies import allow
@@ -76,7 +76,7 @@ class Network:
         self.intercept = fail
 
     def owners(self, key):
-        return json.loads(self.store.call(ROOT, f"GET /v1/ring/box/{quoted(key)}").body)[
+        return json.loads(self.store.call(ROOT, f"GET /v1/ring/box/{quote_segment(key)}").body)[
             "preference"
         ]
 
@@ -198,14 +198,14 @@ def test_an_outdated_ring_works_until_it_is_refreshed(four):
 
 @pytest.mark.long
 def test_nodes_behind_a_firewall_cost_one_timeout_together(four):
-    four.disconnect(*four.names.values(), after_s=VERIFY_S)
+    four.disconnect(*four.names.values(), after_s=VERIFY_TIMEOUT_S)
     client = four.connect()
     for key in KEYS:
         client.put("box", key, b"x")
     assert set(four.take_targets()) == {"balancer"}
-    assert four.time.slept == [VERIFY_S]
+    assert four.time.slept == [VERIFY_TIMEOUT_S]
     four.disconnect()
-    four.time.slept.append(VERIFY_S * VERIFY_PAUSE_FACTOR)
+    four.time.slept.append(VERIFY_TIMEOUT_S * VERIFY_PAUSE_FACTOR)
     client.get("box", "open")
     assert four.take_targets() == [four.owners("open")[0]]
 

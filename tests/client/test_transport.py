@@ -14,7 +14,7 @@ import pytest
 from dynamo.client import Client, Failure, node_client
 from dynamo.client.login import Login, read_login, store_login
 from dynamo.client.session import REAL_TIME
-from dynamo.config.client_certificates import client_authorities, issue
+from dynamo.config.client_certificates import client_authorities, issue_server_certificate
 from dynamo.http.request_head import FIELDS_MAX
 from tests.cli.conftest import _own_environment, store
 from tests.client.test_library import FILE, client
@@ -32,7 +32,7 @@ def _trust(_own_environment, monkeypatch) -> None:
 
 
 def certified(host: str, secret: str = "secret") -> ssl.SSLContext:
-    issued = issue(secret, "demo", [host], REAL_TIME.wall())
+    issued = issue_server_certificate(secret, "demo", [host], REAL_TIME.wall())
     Path("node.pem").write_bytes(issued.certificate + issued.key)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain("node.pem")
@@ -63,7 +63,7 @@ def client_that_gets(response: bytes, *, has_tls: bool = False):
 
 
 def test_a_chunked_response_is_whole_or_an_error(monkeypatch) -> None:
-    monkeypatch.setattr(node_client, "BLOCK", 1)
+    monkeypatch.setattr(node_client, "BLOCK_BYTES", 1)
     with client_that_gets(CHUNKED) as client, pytest.raises(Failure, match="was closed"):
         client.request("GET", "/zip")
     with client_that_gets(CHUNKED + b"0\r\n\r\n") as client:
@@ -156,7 +156,9 @@ def test_a_member_may_have_the_ca_that_the_balancer_reports(issuer, exit_code) -
 
 def test_retiring_a_ca_keeps_the_trust_in_the_balancer(store, monkeypatch) -> None:
     monkeypatch.delenv("DYNAMO_CA")
-    balancer = issue("other", "demo", ["store.test"], REAL_TIME.wall()).certificate.decode()
+    balancer = issue_server_certificate(
+        "other", "demo", ["store.test"], REAL_TIME.wall()
+    ).certificate.decode()
     store_login(Login(store.url, ca=Path("ca.pem").read_text() + balancer))
     next_ca = client_authorities(["next"], "demo").decode()
     store.prepare("GET /v1/secret", Reply(200, {"next_ca": next_ca}))

@@ -16,7 +16,7 @@ import pytest_twisted
 from twisted.internet.defer import Deferred
 
 from dynamo.features.s3.commands.balancers.upstreams import Upstream, Upstreams
-from dynamo.features.s3.commands.client_settings import settings_for
+from dynamo.features.s3.commands.client_settings import render_settings
 from dynamo.features.s3.commands.connect import BALANCERS
 from tests.support.balancers import Balancer
 from tests.support.processes import Cluster, free_ports
@@ -71,7 +71,7 @@ class S3Server:
 
     def settings(self, client: str, bucket: str = "BUCKET") -> str:
         """Return the text that `dynamo connect` prints for a client."""
-        text = settings_for(client, self.url, self.key_id, self.secret)
+        text = render_settings(client, self.url, self.key_id, self.secret)
         return text.replace("BUCKET", bucket)
 
     def python(self, client: str, bucket: str = "BUCKET") -> dict[str, Any]:

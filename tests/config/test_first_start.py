@@ -15,10 +15,10 @@ import pytest
 
 from dynamo import log
 from dynamo.config import ConfigError, build
-from dynamo.config.first_start import Preparation, prepare
+from dynamo.config.first_start import Preparation, prepare_secrets
 from dynamo.config.secret_strength import is_weak
 from dynamo.config.seed_inquiry import SeedStatus
-from dynamo.config.suggested_commands import invitation, login
+from dynamo.config.suggested_commands import format_invite_command, format_login_command
 from dynamo.features.access.keys import NewKey
 from dynamo.features.access.setup import announce_first_key, log_new_cluster
 from tests.support.logs import hearing
@@ -47,7 +47,7 @@ def start(
             **sections,
         }
     )
-    return prepare(config, os.urandom, lambda seeds, name: news if seeds else SeedStatus())
+    return prepare_secrets(config, os.urandom, lambda seeds, name: news if seeds else SeedStatus())
 
 
 def use(folder: Path) -> None:
@@ -235,7 +235,7 @@ def test_certificates_between_members_need_a_secret_too(tmp_path: Path) -> None:
 def test_invitation_contains_all_shared_settings(tmp_path: Path) -> None:
     settings = {"name": "my files", "secret": 'it\'s "$secret"', "partitions": 512}
     made = start(tmp_path, HERE, HERE, settings, replication={"n": 2})
-    assert shlex.split(invitation(made.config)) == [
+    assert shlex.split(format_invite_command(made.config)) == [
         'DYNAMO_CLUSTER_SECRET=it\'s "$secret"',
         *("dynamo", "init", "--join", "127.0.0.1:7001"),
         *("--set", "cluster.name=my files"),
@@ -245,7 +245,9 @@ def test_invitation_contains_all_shared_settings(tmp_path: Path) -> None:
 
 def test_invitation_contains_all_secrets_during_rotation(tmp_path: Path) -> None:
     made = start(tmp_path, settings={"secret": [None, STRONG]})
-    assert shlex.split(invitation(made.config))[-1] == f'cluster.secret=[null, "{STRONG}"]'
+    assert (
+        shlex.split(format_invite_command(made.config))[-1] == f'cluster.secret=[null, "{STRONG}"]'
+    )
 
 
 @pytest.mark.parametrize("mode", [0o600, 0o640, None])
@@ -272,8 +274,8 @@ def test_secrets_are_logged_only_to_a_private_log(
 def test_the_command_for_a_login_names_the_authority_if_the_node_made_its_certificate(
     tmp_path: Path,
 ) -> None:
-    plain = login(start(tmp_path), "DYNAMO_KEY", "DK1.s")
+    plain = format_login_command(start(tmp_path), "DYNAMO_KEY", "DK1.s")
     assert plain == "DYNAMO_KEY=DK1.s dynamo login http://127.0.0.1:8001"
-    made = login(start(tmp_path, THERE), "DYNAMO_KEY", "DK1.s")
+    made = format_login_command(start(tmp_path, THERE), "DYNAMO_KEY", "DK1.s")
     authority = tmp_path / "data" / "secrets" / "ca.pem"
     assert made == f"DYNAMO_KEY=DK1.s dynamo login https://192.0.2.1:8001 --ca {authority}"

@@ -11,7 +11,7 @@ from dynamo.kernel.settings import Seconds, Shared
 
 
 class Section(msgspec.Struct):
-    marked: Shared[Seconds] = 1.0
+    receive_flag: Shared[Seconds] = 1.0
     unmarked: Seconds = 1.0
 
 

@@ -89,7 +89,9 @@ def test_a_new_node_starts_with_a_questionable_value_and_warns(tmp_path, text, l
 def test_a_replacement_node_takes_the_values_of_its_running_cluster(
     tmp_path, monkeypatch, text, line, says
 ):
-    monkeypatch.setattr("dynamo.config.yaml_file.ask_seeds", lambda *_: SeedStatus(is_running=True))
+    monkeypatch.setattr(
+        "dynamo.config.yaml_file.probe_seeds", lambda *_: SeedStatus(is_running=True)
+    )
     (warning,) = read(tmp_path, text).doubts
     assert says in warning
     assert "hunter2" not in warning

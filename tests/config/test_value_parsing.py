@@ -11,7 +11,7 @@ from dynamo.config import Address, Config, ConfigError, load
 from dynamo.config.environment import variable_of
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.config.verbatim import record_verbatim
-from dynamo.config.yaml_text import parse, write_text
+from dynamo.config.yaml_text import dump_yaml, parse_yaml
 
 LISTEN = "listen: {api: 127.0.0.1:8001, cluster: 127.0.0.1:7001}\n"
 SEEDS = (Address("a", 7001), Address("::1", 7001))
@@ -90,7 +90,7 @@ def test_variable_gets_the_suspicious_value_checks(tmp_path: Path) -> None:
 
 
 def test_rewritten_config_preserves_variables_and_strings(tmp_path: Path) -> None:
-    text = write_text(parse("node: {name: '${A}', zone: ${A}}")[0])
+    text = dump_yaml(parse_yaml("node: {name: '${A}', zone: ${A}}")[0])
     node = read(tmp_path, text, A="a").node
     assert (node.name, node.zone) == ("${A}", "a")
 

@@ -16,12 +16,12 @@ from twisted.internet.task import Clock
 
 from dynamo.demo.client import DemoResponse
 from dynamo.demo.cluster import POLL_SECONDS, DemoCluster
-from dynamo.demo.node_files import configurations, load_node
+from dynamo.demo.node_files import find_configurations, load_node
 from dynamo.demo.output import Screen
 from dynamo.demo.processes import Launcher, NodeProcess
-from dynamo.demo.samples import galaxy
+from dynamo.demo.samples import draw_galaxy
 from dynamo.demo.session import DemoSession
-from dynamo.demo.status import Status, status_lines
+from dynamo.demo.status import DemoStatus, status_lines
 
 CONF = "node: {{name: n{0}, data_dir: data/n{0}}}\nlisten: {{api: 'h:{0}', cluster: 'h:1{0}'}}\n"
 
@@ -62,7 +62,7 @@ class FakeNodes:
             return DemoResponse(200, json.dumps({"events": self.events[::-1]}).encode())
         if url.endswith("/v1/cluster"):
             return DemoResponse(200, json.dumps({"members": list(self.members.values())}).encode())
-        return DemoResponse(200, galaxy() if url.endswith(".svg") else b"{}")
+        return DemoResponse(200, draw_galaxy() if url.endswith(".svg") else b"{}")
 
 
 class Demo:
@@ -74,7 +74,7 @@ class Demo:
         paths = [str(folder / f"n{number}.yaml") for number in (1, 2, 3)]
         self.reactor, self.out = Clock(), io.StringIO()
         self.nodes = FakeNodes(self.reactor)
-        processes = [NodeProcess(path, load_node(path)) for path in configurations(paths)]
+        processes = [NodeProcess(path, load_node(path)) for path in find_configurations(paths)]
         client: Any = self.nodes
         self.cluster = DemoCluster(self.reactor, processes, client)
         self.nodes.connect(self.cluster.launcher)
@@ -99,7 +99,7 @@ class Demo:
     def press(self, key: str) -> str:
         """Press a key. Return what is printed in the next second."""
         before = len(self.out.getvalue())
-        self.session._press(key)
+        self.session._handle_key(key)
         self.pass_time(1)
         return self.out.getvalue()[before:]
 
@@ -142,14 +142,14 @@ def test_fault_that_breaks_availability_needs_a_second_keypress(demo: Demo, key:
 
 def test_b_changes_a_byte_on_a_disk_and_reads_the_file(demo: Demo) -> None:
     assert "n3 has no replica of galaxy.svg" in demo.press("b")
-    name = blake3(galaxy()).hexdigest()
+    name = blake3(draw_galaxy()).hexdigest()
     for node in demo.cluster.nodes[:2]:
         path = node.config.node.data_dir / "chunks" / name[:2] / name
         path.parent.mkdir(parents=True)
-        path.write_bytes(galaxy())
+        path.write_bytes(draw_galaxy())
     assert "n2 now has a corrupt byte in its replica of galaxy.svg" in demo.press("b")
     changed = path.read_bytes()
-    assert sum(a != b for a, b in zip(changed, galaxy(), strict=True)) == 1
+    assert sum(a != b for a, b in zip(changed, draw_galaxy(), strict=True)) == 1
     assert any(url.startswith("http://h:2/") and url.endswith(".svg") for url in demo.nodes.asked)
 
 
@@ -158,8 +158,8 @@ def test_a_adds_a_node_that_the_next_run_starts_too(demo: Demo, tmp_path: Path) 
     demo.nodes.members["n4"] = {"name": "n4", "partitions": 9, "liveness": "alive"}
     given = [str(tmp_path / "n1.yaml")]
     both = [*given, str(tmp_path / "data" / "n4.yaml")]
-    assert configurations(given) == both
-    assert configurations(both) == both
+    assert find_configurations(given) == both
+    assert find_configurations(both) == both
 
 
 def test_a_node_that_has_left_the_ring_starts_over(demo: Demo, tmp_path: Path) -> None:
@@ -215,11 +215,11 @@ def test_h_explains_each_key(demo: Demo) -> None:
 @pytest.mark.parametrize("width", [30, 60, 80, 200])
 def test_the_block_fits_the_terminal(demo: Demo, width: int) -> None:
     demo.press("k")
-    status = Status(
+    status = DemoStatus(
         url="http://127.0.0.1:8000",
         nodes=demo.cluster.nodes,
         remarks={"n3": "1 write is kept."},
-        trouble="",
+        outage_impact="",
         per_second=1.2,
         failed=0,
     )
@@ -235,5 +235,5 @@ def test_a_node_that_was_never_started_is_not_called_stopped(tmp_path: Path) -> 
     (tmp_path / "n1.yaml").write_text(CONF.format(1))
     path = str(tmp_path / "n1.yaml")
     nodes = [NodeProcess(path, load_node(path))]
-    status = Status(url="", nodes=nodes, remarks={}, trouble="", per_second=0, failed=0)
+    status = DemoStatus(url="", nodes=nodes, remarks={}, outage_impact="", per_second=0, failed=0)
     assert status_lines(status, 5000.0, 60)[-1].plain == "  n1  is about to start"

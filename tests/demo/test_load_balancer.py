@@ -11,7 +11,12 @@ from twisted.internet.error import ConnectionDone, ConnectionRefusedError
 from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
 
-from dynamo.demo.load_balancer import HEAD_SECONDS, KEPT_MAX, DemoLoadBalancer, Visitor
+from dynamo.demo.load_balancer import (
+    HEAD_SECONDS,
+    RETRY_BYTES_MAX,
+    ClientConnection,
+    DemoLoadBalancer,
+)
 from dynamo.features.console.api import ConsoleApi
 from dynamo.http.site import site
 from tests.support.http import Response, Wire, read_responses, request_bytes
@@ -40,7 +45,7 @@ class House:
         )
         self.door = DemoLoadBalancer(self.reactor, pages, self._choose)
         self.wire = ClientWire()
-        self.visitor: Visitor = self.door.buildProtocol(None)  # type: ignore[assignment]
+        self.visitor: ClientConnection = self.door.buildProtocol(None)  # type: ignore[assignment]
         self.wire.protocol = self.visitor
         self.visitor.makeConnection(self.wire)
 
@@ -121,9 +126,9 @@ def test_a_long_request_is_not_kept_in_memory() -> None:
     house.send(b"PUT /v1/buckets/b/objects/k HTTP/1.1\r\nHost: h\r\nContent-Length: 900000\r\n\r\n")
     _, _, wire = house.connect()
     for _ in range(20):
-        house.send(bytes(KEPT_MAX // 4))
-    assert len(wire.value()) > 5 * KEPT_MAX
-    assert house.visitor._kept is None
+        house.send(bytes(RETRY_BYTES_MAX // 4))
+    assert len(wire.value()) > 5 * RETRY_BYTES_MAX
+    assert house.visitor._retry_buffer is None
 
 
 def test_a_paused_node_is_abandoned() -> None:

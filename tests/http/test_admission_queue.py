@@ -8,9 +8,9 @@ import pytest
 
 from dynamo.http.admission_limit import LIMIT_MIN, STARVED_LIMIT_MIN, STARVED_S
 from dynamo.http.admission_queue import DIRECT_MAX, AdmissionQueue
-from dynamo.http.errors import answer_error
+from dynamo.http.errors import error_response
 from dynamo.http.request_body import BufferedBody
-from dynamo.http.route_description import Returned, describe
+from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.site import ApiRoutes, site
 from dynamo.sim.world.schedule import Schedule
 from tests.support.http import Client, request_bytes
@@ -23,8 +23,8 @@ class Waiter:
 
     method = b"GET"
     path = b"/"
-    site = SimpleNamespace(describe_error=answer_error)
-    more_headers = ()
+    site = SimpleNamespace(describe_error=error_response)
+    extra_headers = ()
     finished = startedWriting = False
     is_long_poll = False
     body = BufferedBody(b"")
@@ -43,7 +43,7 @@ class Waiter:
     def header(self, name):
         return None
 
-    def answer_result(self, answer):
+    def respond_with_result(self, answer):
         assert answer.status == 503
         self.server.waits_of_refused.append(self.server.clock.now - self.begun)
 
@@ -66,7 +66,7 @@ class Server:
         self.queue.add(Waiter(self), self.serve)
 
     def serve(self, request):
-        self.waits.append(self.clock.now - request.begun)
+        self.waits.append(self.clock.now - request.queued_at)
         self.clock.now += 1 / CAPACITY
         self.after_response()
 
@@ -93,7 +93,7 @@ class NginxWaiter(Waiter):
     def header(self, name):
         return self.tier if name == b"x-backlog" else None
 
-    def answer_result(self, answer):
+    def respond_with_result(self, answer):
         if answer.status == 425:
             resent = NginxWaiter(self.server)
             resent.tier = "resent"
@@ -105,8 +105,8 @@ def test_a_burst_that_nginx_has_stretched_is_served_if_it_fits_the_queue(seconds
     server = Server()
     server.send = lambda: server.queue.add(NginxWaiter(server), server.serve)
     waits = server.offer(3 * CAPACITY, seconds) + server.offer(0, 60)
-    assert len(waits) + server.queue.refused == 3 * CAPACITY * seconds
-    assert (server.queue.refused == 0) == is_served
+    assert len(waits) + server.queue.refused_count == 3 * CAPACITY * seconds
+    assert (server.queue.refused_count == 0) == is_served
 
 
 def test_a_thousand_clients_in_a_closed_loop_are_served():
@@ -127,10 +127,10 @@ def test_sustained_overload_is_refused_and_leaves_no_backlog(factor, client_time
     # Otherwise a balancer that counts connections would prefer this node.
     assert min(server.waits_of_refused) >= max(waits)
     server.offer(CAPACITY / 2, 4)
-    refused = server.queue.refused
+    refused = server.queue.refused_count
     assert max(server.offer(CAPACITY / 2, 1)) < 0.1
     server.offer(5 * CAPACITY, 1)
-    assert server.queue.refused == refused > 0
+    assert server.queue.refused_count == refused > 0
 
 
 @pytest.mark.parametrize("is_long_poll", [False, True])
@@ -205,7 +205,7 @@ class Routes:
     app = ApiRoutes()
 
     @app.route("/v1/cluster")
-    @describe("Cluster", answers={200: Returned()})
+    @describe("Cluster", responses={200: ResponseSpec()})
     def cluster(self, request):
         return b"admin"
 
@@ -236,5 +236,5 @@ def test_no_request_waits_without_a_bound():
     server = Server()
     server.offer(70 * CAPACITY, 1)
     assert max(server.offer(0, 100)) <= 60
-    assert server.queue.refused
+    assert server.queue.refused_count
     assert not server.queue.waiting

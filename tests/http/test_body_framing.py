@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from twisted.web.http import _ChunkedTransferDecoder, _MalformedChunkedDataError
 
 from dynamo.errors import BadRequest
-from dynamo.http.body_framing import LINE_MAX, TRAILERS_MAX, ChunkedBody
+from dynamo.http.body_framing import LINE_MAX, TRAILERS_MAX, ChunkedDecoder
 
 BITS = [
     b"0",
@@ -37,7 +37,7 @@ BITS = [
 
 def decoded(data: bytes, cuts: list[int]) -> tuple[bytes, bytes | None] | None:
     """Return the decoded body and the bytes after it, or None if the body is refused."""
-    chunks, body, rest = ChunkedBody(), b"", None
+    chunks, body, rest = ChunkedDecoder(), b"", None
     edges = sorted({0, len(data), *(cut for cut in cuts if cut < len(data))})
     for start, stop in pairwise(edges):
         if rest is not None:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dynamo.config import build
-from dynamo.http.browser_guard import guard_clients, only_members
+from dynamo.http.browser_guard import guard_peer_port, make_rest_guard
 from tests.rest.conftest import calls
 from tests.support.http import Client, Response, logged_errors, multipart, read_responses
 from tests.support.rest import Calls, RestCluster
@@ -35,7 +35,7 @@ def client(cluster: RestCluster) -> Client:
         },
         base=Path("/tmp"),
     )
-    guard = guard_clients(config.host_names, {":9001"})
+    guard = make_rest_guard(config.host_names, {":9001"})
     return cluster.connect(guard=guard)
 
 
@@ -193,6 +193,6 @@ def test_json_from_a_browser_needs_the_json_content_type(client: Client, kind: s
     ],
 )
 def test_the_port_for_peers_rejects_browsers(cluster: RestCluster, headers: dict[str, Any]) -> None:
-    client = cluster.connect(guard=only_members)
+    client = cluster.connect(guard=guard_peer_port)
     assert ask(client, "GET", "/v1/buckets", **headers).status == 403
     assert ask(client, "GET", "/v1/buckets", "n7.example:7001").status == 200

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import NoSuchBucket, Overloaded
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes, Site, site
 from tests.support.http import Client, Clock, Errors, chunked, logged_errors, request_bytes
@@ -31,12 +31,12 @@ class Echo:
     def __init__(self) -> None:
         self.reading: Deferred[None] | None = None
         self.ended: list[str] = []
-        self.held: Deferred[Answer] | None = None
+        self.held: Deferred[HttpResponse] | None = None
         self.cancelled = 0
         self.pieces = 0
 
     @app.route("/echo", methods=["GET", "POST"])
-    async def echo(self, request: Request) -> Answer:
+    async def echo(self, request: Request) -> HttpResponse:
         pieces = []
         try:
             while True:
@@ -50,27 +50,27 @@ class Echo:
         except Exception as error:
             self.ended.append(getattr(error, "code", type(error).__name__))
             raise
-        return Answer(200, [], b"".join(pieces))
+        return HttpResponse(200, [], b"".join(pieces))
 
     @app.route("/exact", methods=["POST"])
-    async def exact(self, request: Request) -> Answer:
+    async def exact(self, request: Request) -> HttpResponse:
         assert request.body.length is not None
-        return Answer(200, [], b"%d" % len(await request.body.read(request.body.length)))
+        return HttpResponse(200, [], b"%d" % len(await request.body.read(request.body.length)))
 
     @app.route("/refuse", methods=["POST"])
-    async def refuse(self, request: Request) -> Answer:
+    async def refuse(self, request: Request) -> HttpResponse:
         raise NoSuchBucket("b")
 
     @app.route("/busy", methods=["GET"])
-    async def busy(self, request: Request) -> Answer:
+    async def busy(self, request: Request) -> HttpResponse:
         raise Overloaded("queue")
 
     @app.route("/crash", methods=["GET"])
-    async def crash(self, request: Request) -> Answer:
+    async def crash(self, request: Request) -> HttpResponse:
         raise RuntimeError("a mistake with a secret in it")
 
     @app.route("/hold", methods=["GET", "POST"])
-    async def hold(self, request: Request) -> Answer:
+    async def hold(self, request: Request) -> HttpResponse:
         self.held = Deferred()
         try:
             return await self.held
@@ -98,8 +98,8 @@ class Echo:
         return b",".join(request.args.get(b"a", []))
 
     @app.route("/path/<rest:rest>", methods=["GET"])
-    async def path(self, request: Request, rest: str) -> Answer:
-        return Answer(200, [], rest.encode())
+    async def path(self, request: Request, rest: str) -> HttpResponse:
+        return HttpResponse(200, [], rest.encode())
 
 
 @pytest.fixture
@@ -199,7 +199,7 @@ def test_pipelined_requests_are_answered_in_order(client: Client, echo: Echo) ->
     assert client.responses() == []
 
     assert echo.held is not None
-    echo.held.callback(Answer(200, [], b"first"))
+    echo.held.callback(HttpResponse(200, [], b"first"))
 
     assert [r.body for r in client.responses()] == [b"first", b"next"]
 
@@ -211,7 +211,7 @@ def test_too_many_pipelined_requests_pause_the_connection(client: Client, echo: 
         assert client.wire.pauses < 2
 
     assert echo.held is not None
-    echo.held.callback(Answer(200, [], b"first"))
+    echo.held.callback(HttpResponse(200, [], b"first"))
 
     assert all(r.status == 200 for r in client.responses())
     assert not client.wire.paused

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.internet.defer import Deferred
 
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request_body import UNREAD_MAX
 from dynamo.http.site import Site
 from tests.http import test_channel
@@ -75,7 +75,7 @@ def test_a_slow_handler_does_not_time_out(client: Client, clock: Clock, echo: Ec
     client.send(request_bytes("GET", "/hold"))
     clock.advance(1000)
     assert echo.held is not None
-    echo.held.callback(Answer(200, [], b"late"))
+    echo.held.callback(HttpResponse(200, [], b"late"))
     assert client.responses()[0].body == b"late"
 
 
@@ -100,7 +100,7 @@ def test_a_request_before_a_half_close_is_answered(client: Client, echo: Echo, p
     client.send(request_bytes("GET", path))
     client.half_close()
     if echo.held is not None:
-        echo.held.callback(Answer(200, [], b""))
+        echo.held.callback(HttpResponse(200, [], b""))
     assert [r.status for r in client.responses()] == [200]
     assert client.closed
 
@@ -111,7 +111,7 @@ def test_pipelined_requests_before_a_half_close_are_all_answered(
     client.send(request_bytes("GET", "/hold") + request_bytes("GET", "/path/2"))
     client.half_close()
     assert echo.held is not None
-    echo.held.callback(Answer(200, [], b"1"))
+    echo.held.callback(HttpResponse(200, [], b"1"))
     assert [r.body for r in client.responses()] == [b"1", b"2"]
     assert client.closed
 
@@ -206,7 +206,7 @@ def test_every_response_is_reported_to_the_observer(clock: Clock, echo: Echo) ->
     client.send(request_bytes("GET", "/hold"))
     clock.advance(2.5)
     assert echo.held is not None
-    echo.held.callback(Answer(200, [], b""))
+    echo.held.callback(HttpResponse(200, [], b""))
     assert seen == [
         ("/path/<rest:rest>", "GET", 200, 0.0),
         ("none", "GET", 404, 0.0),
@@ -230,7 +230,7 @@ def test_a_stopping_node_answers_the_requests_in_flight(faces: Site, echo: Echo)
     idle.close()
     assert (busy.closed, finished) == (False, [])
     assert echo.held is not None
-    echo.held.callback(Answer(200, [], b"done"))
+    echo.held.callback(HttpResponse(200, [], b"done"))
     [response] = busy.responses()
     assert (response.body, response.headers["connection"]) == (b"done", "close")
     assert (busy.closed, busy.channel.is_busy) == (True, False)
@@ -275,6 +275,6 @@ def test_new_front_end_serves_existing_connections(clock: Clock, echo: Echo) -> 
     served, seen = make_site(clock, echo), []
     client = Client(served)
     client.ask("GET", "/path/before")
-    served.front = seen.append
+    served.interceptor = seen.append
     client.send(request_bytes("GET", "/path/after"))
     assert [request.path for request in seen] == [b"/path/after"]

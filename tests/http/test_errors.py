@@ -10,12 +10,12 @@ from dynamo.errors import (
     MissingChunks,
     NotReady,
     Overloaded,
-    PeerBroke,
+    PeerProtocolError,
     PeerUnreachable,
     QuorumNotMet,
     StorageFull,
 )
-from dynamo.http.errors import status_of
+from dynamo.http.errors import error_status
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes, site
 from tests.support.http import Client, Clock, Errors, Response, failure, logged_errors, problem
@@ -45,7 +45,7 @@ def answer_to(error: Exception, path: str) -> Response:
         (NotReady("joining"), (503, "not_ready")),
         (StorageFull(), (507, "storage_full")),
         (PeerUnreachable("n2", "refused"), (503, "peer_unreachable")),
-        (PeerBroke("n2", "sent noise"), (503, "peer_broke_protocol")),
+        (PeerProtocolError("n2", "sent noise"), (503, "peer_broke_protocol")),
         (MissingChunks((b"d",)), (500, "missing_chunks")),
         (Corrupt("bad digest"), (500, "corrupt")),
     ],
@@ -80,4 +80,4 @@ def test_every_error_has_a_status() -> None:
         pending += kind.__subclasses__()
         if kind is not DynamoError and kind.code not in at_start:
             assert kind.http_status is not None, kind
-    assert status_of(RuntimeError()) is None
+    assert error_status(RuntimeError()) is None

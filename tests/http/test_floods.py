@@ -9,15 +9,15 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.ssl import CertificateOptions
 
-from dynamo.features.access.key_limits import admit
+from dynamo.features.access.key_limits import enforce_key_limits
 from dynamo.http import request_head as heads
 from dynamo.http.connections import GUESTS_MAX, SLOW_S, STALLED_S, Connections
-from dynamo.http.errors import Answer
-from dynamo.http.optional_tls import OptionalTls
+from dynamo.http.errors import HttpResponse
+from dynamo.http.optional_tls import OptionalTlsFactory
 from dynamo.http.request import Request
 from dynamo.http.response_channel import AHEAD_BYTES
 from dynamo.http.site import ApiRoutes, Site, site
-from dynamo.rest.forms.multipart import Form
+from dynamo.rest.forms.multipart import MultipartForm
 from dynamo.runtime.memory_budget import MemoryBudget
 from tests.support.http import Client, Clock, Wire, logged_errors, read_responses, request_bytes
 
@@ -33,34 +33,34 @@ class Store:
 
     def __init__(self) -> None:
         self.asked = 0
-        self.held: list[Deferred[Answer]] = []
+        self.held: list[Deferred[HttpResponse]] = []
         self.clock: Any = None
         self.now_takes_s = 0.0
 
     @app.route("/now", methods=["GET"])
     @app.route("/healthz", methods=["GET"])
-    async def now(self, request: Request) -> Answer:
+    async def now(self, request: Request) -> HttpResponse:
         self.asked += 1
         self.clock.rightNow += self.now_takes_s
-        return Answer(200, [])
+        return HttpResponse(200, [])
 
     @app.route("/late", methods=["GET", "POST"])
-    async def late(self, request: Request) -> Answer:
+    async def late(self, request: Request) -> HttpResponse:
         self.held.append(Deferred())
         return await self.held[-1]
 
     @app.route("/take", methods=["POST"])
-    async def take(self, request: Request) -> Answer:
+    async def take(self, request: Request) -> HttpResponse:
         size = 0
         while piece := await request.body.read(MIB):
             size += len(piece)
-        return Answer(200, [], b"%d" % size)
+        return HttpResponse(200, [], b"%d" % size)
 
     @app.route("/form", methods=["POST"])
-    async def form(self, request: Request) -> Answer:
-        async for part in Form(request.body, "B").parts():
+    async def form(self, request: Request) -> HttpResponse:
+        async for part in MultipartForm(request.body, "B").parts():
             await part.read(MIB)
-        return Answer(200, [])
+        return HttpResponse(200, [])
 
 
 class Port:
@@ -86,7 +86,7 @@ class Port:
         """Let the clients of an access key, whose id is in the query, use half of everything."""
         key_id = request.head.query.decode()
         if key_id:
-            admit(request, key_id, share=0.5)
+            enforce_key_limits(request, key_id, share=0.5)
 
     def client(self) -> Client:
         return Client(self.site)
@@ -141,7 +141,7 @@ def test_no_request_is_started_for_a_client_that_does_not_read() -> None:
     client = port.client()
     client.send(request_bytes("GET", "/late") + request_bytes("GET", "/now") * 5)
     client.channel.pauseProducing()
-    port.store.held[0].callback(Answer(200, []))
+    port.store.held[0].callback(HttpResponse(200, []))
     port.clock.advance(0)
     client.send(request_bytes("GET", "/now"))
     port.clock.advance(0)
@@ -158,14 +158,14 @@ def test_each_header_byte_is_parsed_at_most_twice(
     """It is parsed once on arrival, to refuse bad headers early, and once when all
     headers are there."""
     parsed = 0
-    feed = heads._feed
+    feed = heads._feed_parser
 
     def count(parser: Any, data: bytes) -> None:
         nonlocal parsed
         parsed += len(data)
         feed(parser, data)
 
-    monkeypatch.setattr(heads, "_feed", count)
+    monkeypatch.setattr(heads, "_feed_parser", count)
     client = Port().client()
     fields = b"".join(b"a%d:b\r\n" % number for number in range(190))
     data = b"GET /now HTTP/1.1\r\nHost: n\r\n" + fields + b"b:" + b"c" * 20_000 + b"\r\n\r\n"
@@ -178,13 +178,15 @@ def test_too_many_header_fields_are_rejected_before_the_rest_is_parsed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The size limit alone would allow eight thousand fields."""
-    seen: list[heads._Seen] = []
-    monkeypatch.setattr(heads, "_Seen", lambda made=heads._Seen: seen.append(made()) or seen[-1])
+    seen: list[heads._HeadCollector] = []
+    monkeypatch.setattr(
+        heads, "_HeadCollector", lambda made=heads._HeadCollector: seen.append(made()) or seen[-1]
+    )
     for end in (b"", b"\r\n"):
         client = Port().client()
         client.send(b"GET /now HTTP/1.1\r\nHost: n\r\n" + b"a:b\r\n" * 6000 + end)
         assert [answer.status for answer in client.responses()] == [431]
-        assert seen[-1].lines == heads.FIELDS_MAX + 1
+        assert seen[-1].line_count == heads.FIELDS_MAX + 1
 
 
 def test_a_flood_of_empty_lines_is_rejected() -> None:
@@ -230,8 +232,8 @@ def test_an_upload_does_not_stall_if_its_bytes_wait_for_a_busy_node(
         client.wire.getHandle = lambda: here  # type: ignore[attr-defined]
         there.sendall(bytes(unread))
         port.clock.advance(2 * SLOW_S)
-        port.connections.relieve(MIB, harsh=True)
-        assert port.connections.broken_off == is_broken_off
+        port.connections.free_memory(MIB, include_slow=True)
+        assert port.connections.evicted_count == is_broken_off
 
 
 @pytest.mark.parametrize("has_read", [False, True])
@@ -245,7 +247,7 @@ def test_a_download_does_not_stall_if_its_client_waits_for_a_busy_node(has_read:
         client.channel.pauseProducing()
         there.recv(sent * has_read, socket.MSG_WAITALL)
         port.clock.advance(2 * SLOW_S)
-        port.connections.relieve(MIB, harsh=True)
+        port.connections.free_memory(MIB, include_slow=True)
         assert client.wire.aborted != has_read
 
 
@@ -273,7 +275,7 @@ def test_a_node_with_full_memory_rejects_bodies_but_answers_other_requests() -> 
     assert (refused.status, refused.headers["retry-after"]) == (503, "1")
     assert port.client().ask("GET", "/now").status == 200
     for held in port.store.held:
-        held.callback(Answer(200, []))
+        held.callback(HttpResponse(200, []))
     assert port.budget.used == 0
 
 
@@ -349,7 +351,7 @@ def test_each_of_two_ports_that_share_a_limit_notices_that_all_connections_are_c
 def connect(port: Port, count: int) -> list[Any]:
     """Open connections to the port as one that also accepts TLS. The clients are silent yet."""
     tls, together = CertificateOptions(), port.connections
-    listener = OptionalTls(port.site, tls, port.clock, lambda: True, together)
+    listener = OptionalTlsFactory(port.site, tls, port.clock, lambda: True, together)
     wires: list[Any] = [Wire() for _ in range(count)]
     for wire in wires:
         wire.protocol = listener.buildProtocol(None)
@@ -407,7 +409,7 @@ def test_slower_actions_mean_fewer_starts_per_reactor_iteration() -> None:
         port.clock.rightNow += 0.004
 
     for _ in range(200):
-        port.site.turns.run_later(act)
+        port.site.fair_queue.run_later(act)
     while sum(begun) < 200:
         begun.append(0)
         port.turn()

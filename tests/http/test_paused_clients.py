@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.config import build
 from dynamo.http.channel import STREAM_BYTES
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes, site
 from dynamo.http.spool import Spool
@@ -23,8 +23,8 @@ from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.node import makeNode
 from dynamo.runtime.byte_source import LARGE_READ
-from dynamo.runtime.memory_budget import PAUSE_S, WATCHED_MIN, MemoryBudget
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.memory_budget import STALL_S, WATCHED_MIN, MemoryBudget
+from dynamo.runtime.worker_threads import run_inline
 from tests.support.cluster import TestCluster, body_of
 from tests.support.disk import now
 from tests.support.http import Client, Clock, request_bytes
@@ -39,7 +39,7 @@ class Uploads:
 
     app = ApiRoutes()
 
-    def __init__(self, folder: Path, in_thread=run_here) -> None:
+    def __init__(self, folder: Path, in_thread=run_inline) -> None:
         self.clock, self.folder = Clock(), folder
         self.budget = MemoryBudget(self.clock)
         port = site(
@@ -55,11 +55,11 @@ class Uploads:
         self.send(0, SENT)
 
     @app.route("/", methods=["PUT"])
-    async def take(self, request: Request) -> Answer:
+    async def take(self, request: Request) -> HttpResponse:
         digest = hashlib.md5()
         while piece := await request.body.read(CHUNK_BYTES):
             digest.update(piece)
-        return Answer(200, [], digest.digest())
+        return HttpResponse(200, [], digest.digest())
 
     def send(self, start: int, stop: int | None = None) -> None:
         for client, body in zip(self.clients, self.bodies, strict=True):
@@ -67,7 +67,7 @@ class Uploads:
 
     def pause(self) -> None:
         for _ in range(3):
-            self.clock.advance(PAUSE_S)
+            self.clock.advance(STALL_S)
 
     def require_intact(self) -> None:
         answers = [answer.body for client in self.clients for answer in client.responses()]
@@ -105,7 +105,7 @@ def test_uploads_that_continue_slowly_stay_in_memory(tmp_path: Path) -> None:
     uploads = Uploads(tmp_path)
     for at in range(SENT, SENT + 5):
         uploads.send(at, at + 1)
-        uploads.clock.advance(PAUSE_S)
+        uploads.clock.advance(STALL_S)
         assert uploads.spooled() is None
 
 
@@ -198,7 +198,7 @@ def test_paused_downloads_release_chunks_and_survive_a_delete(chunks: int) -> No
     for stream in streams:
         assert cluster.run(read(stream, 1)) == body[:PIECE_BYTES]
     assert coordinator.bodies.budget.used >= MANY * CHUNK_BYTES
-    cluster.pass_time(4 * PAUSE_S)
+    cluster.pass_time(4 * STALL_S)
     assert coordinator.bodies.budget.used <= 2 * CHUNK_BYTES, "the last one is too few to matter"
     cluster.delete("n2", "k")
     cluster.pass_time(1)

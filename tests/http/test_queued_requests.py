@@ -12,8 +12,8 @@ from twisted.internet.testing import MemoryReactor
 
 from dynamo.http.admission_queue import DIRECT_MAX, AdmissionQueue
 from dynamo.http.client_ports import ClientPorts
-from dynamo.http.errors import Answer
-from dynamo.http.route_description import Returned, describe
+from dynamo.http.errors import HttpResponse
+from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.site import ApiRoutes, site
 from dynamo.sim.world.schedule import Schedule
 from dynamo.timeouts import IDLE_S, PROXIED_READER_S, SHORT_QUEUE_S, SILENCE_S
@@ -52,7 +52,7 @@ class BusyNode:
     @app.route("/status/")
     @app.route("/v1/access")
     @app.route("/v1/codes")
-    @describe("Node", needs="greeting", answers={200: Returned()})
+    @describe("Node", needs="greeting", responses={200: ResponseSpec()})
     def greet(self, request):
         return b"hello"
 
@@ -67,7 +67,7 @@ class BusyNode:
     @app.route("/<rest:path>")
     async def echo(self, request, path):
         self.events.append(path)
-        return Answer(200, [], await request.body.read(99))
+        return HttpResponse(200, [], await request.body.read(99))
 
 
 @pytest.fixture
@@ -174,7 +174,7 @@ def test_a_backlog_returns_requests_to_a_balancer_with_a_short_timeout(node):
     node.admit()
     assert statuses(admitted) == [200]
     assert node.events == ["direct", "admitted"]
-    assert node.queue.wait_s == node.queue.refused == 0
+    assert node.queue.wait_s == node.queue.refused_count == 0
 
 
 @pytest.mark.parametrize(

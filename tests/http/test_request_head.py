@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.http.request_head import BadHead, Partial, parse
+from dynamo.http.request_head import BadHead, PartialHead, parse
 
 PUT = b"PUT / HTTP/1.1\r\nHost: n\r\n"
 
@@ -35,7 +35,7 @@ def test_malformed_headers_are_rejected_with_the_reason(head, told):
     with pytest.raises(BadHead, match=told):
         parse(head)
     with pytest.raises(BadHead, match=told):
-        Partial().feed(head + b"\r\nA: b")
+        PartialHead().feed(head + b"\r\nA: b")
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from dynamo.errors import NoSuchBucket, Overloaded
-from dynamo.http.errors import json_answer
+from dynamo.http.errors import json_response
 from dynamo.http.site import ApiRoutes, site
 from tests.support.http import Client
 
@@ -19,7 +19,7 @@ class Files:
 
     @app.route("/file/<bucket>/<rest:key>", methods=["GET"])
     def file(self, request, bucket, key):
-        return json_answer([bucket, key])
+        return json_response([bucket, key])
 
     @app.route("/v1/raise/<kind>")
     async def fail(self, request, kind):
@@ -40,15 +40,15 @@ class Plans:
 
     @app.route("/file/plan/<rest:key>", methods=["GET"])
     def plan(self, request, key):
-        return json_answer(["the plan", key])
+        return json_response(["the plan", key])
 
     @app.route("/plans", methods=["GET"])
     def plans(self, request):
-        return json_answer("listed")
+        return json_response("listed")
 
     @app.route("/plans", methods=["POST"])
     def add_plan(self, request):
-        return json_answer("added")
+        return json_response("added")
 
     @app.route("/own")
     def fail(self, request):
@@ -56,7 +56,7 @@ class Plans:
 
     @app.handle_errors
     def any_error(self, request, failure):
-        return json_answer(failure.type.__name__, 409)
+        return json_response(failure.type.__name__, 409)
 
 
 @pytest.fixture

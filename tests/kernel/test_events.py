@@ -12,7 +12,7 @@ from dynamo.kernel.membership.member_notices import MemberNotices
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.ops.events.ring_notices import RingNotices
-from dynamo.ops.problems.notices import problem_began, problem_ended
+from dynamo.ops.problems.notices import problem_ended, problem_started
 from dynamo.ops.problems.rules.snapshot import Problem
 from tests.support.swim_machine import record
 
@@ -56,7 +56,7 @@ LOST = Problem("quorum_lost", "bad", "n1", "Two nodes are down.", "Writes fail."
             "The bucket b was deleted with all its files.",
         ),
         (
-            problem_began(PAUSED, "n2"),
+            problem_started(PAUSED, "n2"),
             "problem_began",
             "n2",
             "The scrub is paused. It finds nothing.",
@@ -78,13 +78,13 @@ def test_fact_is_rendered_as_an_event_message(
 
 def test_problems_have_the_level_of_their_severity() -> None:
     """A node reports to others only what they cannot find themselves."""
-    told = [problem_began(problem, "n2") for problem in (PAUSED, LOST)]
+    told = [problem_started(problem, "n2") for problem in (PAUSED, LOST)]
     assert [(each.level, each.own, each.quiet) for each in told] == [
         ("info", True, False),
         ("error", False, False),
     ]
     away = Problem("node_away", "warn", "n3", "n3 is away.", "")
-    assert problem_began(away, "n2").quiet, "its death was told already"
+    assert problem_started(away, "n2").quiet, "its death was told already"
 
 
 # Members.
@@ -168,7 +168,7 @@ class Follower:
 
 def test_the_changes_of_a_ring_are_reported_at_their_begin_and_end() -> None:
     node = Follower()
-    node.follow(NONE.found_cluster(ring("n1", "n2", "n3").members, 7))
+    node.follow(NONE.bootstrap(ring("n1", "n2", "n3").members, 7))
     assert node.texts() == [("founded", "n1", "The cluster was bootstrapped with n1, n2 and n3.")]
     node.follow(node.layout)
     node.follow(node.layout.renew())
@@ -187,7 +187,7 @@ def test_the_changes_of_a_ring_are_reported_at_their_begin_and_end() -> None:
 
 def test_a_dead_member_is_removed() -> None:
     """A single change may have members of each kind."""
-    node = Follower(NONE.found_cluster(ring("n1", "n2", "n3", "n8", "n9").members, 7))
+    node = Follower(NONE.bootstrap(ring("n1", "n2", "n3", "n8", "n9").members, 7))
     node.change(ring("n1", "n2", "n3", "n4", "n5"), 1.0)
     assert [text.partition(" About")[0] for _, _, text in node.texts()] == [
         "n4 and n5 are joining the cluster. n8 is leaving the cluster. n9 is being removed from "
@@ -198,7 +198,7 @@ def test_a_dead_member_is_removed() -> None:
 
 
 def test_process_count_change_is_not_reported_as_a_share_change() -> None:
-    node = Follower(NONE.found_cluster(ring("n1", "n2", "n3").members, 7))
+    node = Follower(NONE.bootstrap(ring("n1", "n2", "n3").members, 7))
     node.change(ring("n1", "n2", "n3", "n3/2"), 1.0)
     assert [(kind, text.partition(" About")[0]) for kind, _, text in node.texts()] == [
         ("regrouping", "n3 is changing its number of processes."),
@@ -207,7 +207,7 @@ def test_process_count_change_is_not_reported_as_a_share_change() -> None:
 
 
 def test_weight_change_reports_no_joining_nodes() -> None:
-    node = Follower(NONE.found_cluster(ring("n1", "n2", "n3").members, 7))
+    node = Follower(NONE.bootstrap(ring("n1", "n2", "n3").members, 7))
     node.change(Ring([*ring("n1", "n2").members, RingMember("n3", weight=2.0)], 64, 3), 1.0)
     assert node.texts() == [
         ("resizing", "n3", "n3 is changing its weight or zone."),
@@ -216,14 +216,14 @@ def test_weight_change_reports_no_joining_nodes() -> None:
 
 
 def test_a_cancelled_change_is_reported() -> None:
-    node = Follower(NONE.found_cluster(ring("n1", "n2", "n3").members, 7))
+    node = Follower(NONE.bootstrap(ring("n1", "n2", "n3").members, 7))
     node.follow(node.layout.change(ring("n1", "n2", "n3", "n4").members))
     node.follow(node.layout.change(ring("n1", "n2", "n3").members))
     assert [kind for kind, _, _ in node.texts()] == ["joining", "cancelled"]
 
 
 def test_a_node_that_missed_the_change_hears_of_its_result() -> None:
-    node = Follower(NONE.found_cluster(ring("n1", "n2", "n3").members, 7))
+    node = Follower(NONE.bootstrap(ring("n1", "n2", "n3").members, 7))
     layout = node.layout.change(ring("n1", "n2", "n3", "n4").members)
     assert layout is not None
     node.follow(layout.switch_reads().finish().change(ring("n2", "n3", "n4").members))
@@ -235,5 +235,5 @@ def test_a_node_that_missed_the_change_hears_of_its_result() -> None:
 
 def test_joining_node_does_not_announce_existing_members() -> None:
     node = Follower()
-    node.follow(NONE.found_cluster(ring("n1", "n2", "n3").members, 7).renew())
+    node.follow(NONE.bootstrap(ring("n1", "n2", "n3").members, 7).renew())
     assert node.texts() == []

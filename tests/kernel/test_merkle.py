@@ -31,7 +31,7 @@ def leaf_of(shape: TreeShape, key: bytes) -> int:
 
 def tree(shape: TreeShape, keys: dict[bytes, int]) -> array[int]:
     """Return the tree of these keys, as if all were in one partition."""
-    leaves = shape.empty()
+    leaves = shape.empty_leaves()
     for key, state in keys.items():
         update_leaf(leaves, leaf_of(shape, key), summand(key, state))
     return leaves
@@ -46,7 +46,7 @@ def descend(shape: TreeShape, mine: array[int], theirs: array[int]) -> tuple[lis
         children = shape.children(level, nodes)
         told = shape.hashes(theirs, level + 1, children)
         asked += len(children)
-        nodes = shape.differing(mine, level + 1, children, told)
+        nodes = shape.differing_nodes(mine, level + 1, children, told)
     return nodes, asked
 
 
@@ -59,7 +59,7 @@ def test_roots_are_equal_only_if_all_keys_and_states_are(
     emptied = tree(shape, one)
     for key, state in one.items():
         update_leaf(emptied, leaf_of(shape, key), -summand(key, state))
-    assert emptied == shape.empty()
+    assert emptied == shape.empty_leaves()
 
 
 @given(SHAPES, STATES, STATES)
@@ -143,7 +143,7 @@ def test_a_response_of_the_wrong_length_is_rejected() -> None:
     """If a peer leaves out hashes, this must not look as if it agreed on them."""
     shape = TreeShape.for_partitions(1024)
     with pytest.raises(ValueError, match="16 nodes"):
-        shape.differing(shape.empty(), 1, list(range(16)), bytes(8 * 15))
+        shape.differing_nodes(shape.empty_leaves(), 1, list(range(16)), bytes(8 * 15))
 
 
 ACTORS = st.sampled_from(["n1", "n2", "n3~2"])

@@ -20,7 +20,7 @@ from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.storage.disk.chunks import FileChunks
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.runtime.worker_threads import Run, run_here
+from dynamo.runtime.worker_threads import Executor, run_inline
 from tests.live.storage_child import say
 from tests.support.disk import build_records
 
@@ -37,10 +37,10 @@ def write_of(number: int) -> tuple[bytes, bytes | None]:
     return key, None if rng.random() < 0.2 else rng.randbytes(rng.choice(SIZES))
 
 
-def open_records(directory: Path, run: Run = run_here) -> RecordStore:
+def open_records(directory: Path, run: Executor = run_inline) -> RecordStore:
     """Open the store in a directory. `run` runs the commits."""
     engine = LmdbEngine(directory / "db", reserve_bytes=0)
-    records = build_records(engine, FileChunks(directory / "chunks", run_here), run)
+    records = build_records(engine, FileChunks(directory / "chunks", run_inline), run)
     records.resume()
     return records
 

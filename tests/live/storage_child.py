@@ -16,7 +16,7 @@ from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.transaction import frees_space
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 
 
 def key_of(number: int) -> bytes:
@@ -56,8 +56,8 @@ def say(line: str) -> None:
 
 def main(directory: str, first: int) -> None:
     engine = LmdbEngine(Path(directory) / "db", reserve_bytes=0)
-    chunks = FileChunks(Path(directory) / "chunks", run_here)
-    committer = GroupCommitter(engine, run_here)
+    chunks = FileChunks(Path(directory) / "chunks", run_inline)
+    committer = GroupCommitter(engine, run_inline)
     say("ready")
     number = first
     while True:

@@ -80,7 +80,7 @@ async def test_waiting_requests_are_limited_only_in_a_lasting_overload(
     monkeypatch.setattr(haproxy, "BURST_S", burst_s)
     address = f"127.0.0.1:{server.server_port}"
     await server.balancer.start(
-        haproxy.render(Upstreams([Upstream("n1", address, address)], "localhost"))
+        haproxy.render_config(Upstreams([Upstream("n1", address, address)], "localhost"))
     )
     downloads = []
     for _ in range(LIMIT - 1):

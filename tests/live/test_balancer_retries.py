@@ -16,7 +16,7 @@ from dynamo.features.s3.commands.balancers.haproxy import UNQUEUED_PER_NODE
 from dynamo.features.s3.commands.balancers.upstreams import Upstream, Upstreams
 from dynamo.features.s3.commands.connect import BALANCERS
 from dynamo.features.s3.error_responses import describe_error
-from dynamo.http.errors import answer_error
+from dynamo.http.errors import error_response
 from tests.support.balancers import PROGRAMS, Balancer
 from tests.support.processes import ASK_S, START_S, free_ports
 
@@ -50,7 +50,7 @@ class Handler(BaseHTTPRequestHandler):
                 self.end_headers()
 
     def refuse(self, status):
-        describe = describe_error if self.path.startswith("/b/") else answer_error
+        describe = describe_error if self.path.startswith("/b/") else error_response
         answer = describe(Overloaded("request queue"), self.path.encode())
         self.send_response_only(status)
         for name, value in (*answer.headers, (b"X-Dynamo-Outcome", b"rejected")):

@@ -14,7 +14,7 @@ import pytest
 import pytest_twisted
 from botocore.config import Config
 
-from dynamo.config.client_certificates import client_authorities, issue
+from dynamo.config.client_certificates import client_authorities, issue_server_certificate
 from tests.live.test_cli import dynamo
 from tests.support.balancer_load import Load
 from tests.support.balancers import KEY_ID, KEY_SECRET, PROGRAMS, SECRET, BalancedCluster
@@ -203,7 +203,7 @@ async def test_no_request_fails_while_the_nodes_restart_in_turn(tmp_path, progra
 
 @pytest_twisted.ensureDeferred
 async def test_connect_prints_an_s3_endpoint_that_the_certificate_covers(tmp_path, monkeypatch):
-    issued = issue(SECRET, "live", ["localhost"], time.time())
+    issued = issue_server_certificate(SECRET, "live", ["localhost"], time.time())
     pem = tmp_path / "node.pem"
     pem.write_bytes(issued.certificate + issued.key)
     (tmp_path / "ca.pem").write_bytes(client_authorities([SECRET], "live"))

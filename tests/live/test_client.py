@@ -93,7 +93,7 @@ async def test_a_partition_aware_client_reaches_a_node_over_tls(tmp_path, monkey
         monkeypatch.setenv(variable, value)
     for limit in ("REFRESH_S", "PROBE_S", "VERIFY_S"):
         monkeypatch.setattr(partition_aware, limit, PATIENCE_S)
-    monkeypatch.setattr(transport, "CONNECT_S", PATIENCE_S)
+    monkeypatch.setattr(transport, "CONNECT_TIMEOUT_S", PATIENCE_S)
 
     async def is_advertised():
         return all((await cluster.ask("n1", "GET", "/v1/buckets/carts/ring")).json()["addresses"])

@@ -13,14 +13,14 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from dynamo.kernel.storage.disk.disk import HELD_BYTES
+from dynamo.kernel.storage.disk.disk import PREALLOCATED_BYTES
 from tests.support.prerequisites import require
 from tests.support.processes import ASK_S, START_S, Cluster, gather, until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 MIB = 1 << 20
-DISK_BYTES = 96 * MIB + HELD_BYTES
+DISK_BYTES = 96 * MIB + PREALLOCATED_BYTES
 NEVER_S = 1.0
 """Seconds to wait for something that must not happen. A node asks its seeds twice in this time."""
 
@@ -240,7 +240,7 @@ async def test_clients_do_not_notice_that_one_disk_of_three_is_full(
         await cluster.steady()  # while a ring changes, a write needs W owners in both rings
         await cluster.ask("n1", "PUT", "/v1/buckets/b")
         ballast = disk / "ballast"
-        ballast.write_bytes(bytes(DISK_BYTES - HELD_BYTES - 66 * MIB))
+        ballast.write_bytes(bytes(DISK_BYTES - PREALLOCATED_BYTES - 66 * MIB))
         for number in range(8):
             for size in (1000, 2 * MIB):
                 path = f"/v1/buckets/b/objects/{number}-{size}"

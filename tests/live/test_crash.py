@@ -20,7 +20,7 @@ from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import bodies
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from tests.live.records_child import AT_ONCE, BUCKET_ID, open_records, write_of
 from tests.live.storage_child import chunk_of, is_deleted_by, key_of
 
@@ -64,7 +64,7 @@ def check(directory: Path, claimed: int) -> int:
     Return the last number stored.
     """
     engine = LmdbEngine(directory / "db", reserve_bytes=0)
-    chunks = FileChunks(directory / "chunks", run_here)
+    chunks = FileChunks(directory / "chunks", run_inline)
     view = engine.view()
     records = dict(view.scan("records", b""))
     refs = dict(view.scan("refs", b""))
@@ -80,7 +80,7 @@ def check(directory: Path, claimed: int) -> int:
     for first in range(256):
         found: list[list[bytes]] = []
         chunks.count(first)
-        chunks.names(first).addCallback(found.append)
+        chunks.list_digests(first).addCallback(found.append)
         for digest in found[0]:
             if digest not in refs:
                 chunks.delete(digest)
@@ -132,7 +132,7 @@ def check_files(directory: Path, claimed: int) -> int:
     else:
         raise AssertionError(f"Some writes up to {claimed} are lost, or one is there in part.")
     places = list(view.keys(bodies.BODIES, b""))
-    assert [place for place in places if not bodies.is_named(view, place)] == []
+    assert [place for place in places if not bodies.is_referenced(view, place)] == []
     assert len(places) == sum(len(body) > bodies.INLINE_BYTES_MAX for body in there.values())
     del view
     records.engine.close()

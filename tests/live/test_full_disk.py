@@ -21,7 +21,7 @@ from dynamo.kernel.storage.disk.engine import Job
 from dynamo.kernel.storage.disk.files import bytes_free
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.transaction import frees_space
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 
 pytestmark = pytest.mark.live
 
@@ -156,7 +156,7 @@ def test_chunks_fill_the_disk_only_up_to_the_reserve(disk: Path) -> None:
     reserve = 1 << 20 if is_tmpfs(disk) else 1 << 40
     engine = LmdbEngine(disk / "db", reserve_bytes=1 << 20)
     engine.commit([put(b"a"), put(b"b")])
-    chunks = FileChunks(disk / "chunks", run_here, reserve_bytes=reserve)
+    chunks = FileChunks(disk / "chunks", run_inline, reserve_bytes=reserve)
     for first in range(256):
         chunks.count(first)
     digests: list[bytes] = []

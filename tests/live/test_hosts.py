@@ -19,7 +19,7 @@ import pytest
 import pytest_twisted
 from twisted.internet.task import deferLater
 
-from dynamo.features.multicore.forwarding.sender import LATE_S, RESTART_WAIT_S
+from dynamo.features.multicore.forwarding.sender import OVERDUE_S, RESTART_WAIT_S
 from tests.support.processes import (
     ASK_S,
     POLL_S,
@@ -153,7 +153,7 @@ async def test_clients_of_a_lone_host_only_lose_connections_if_a_process_is_kill
         assert own == ([cores[:1], cores[1:]] if len(cores) == 2 else [cores, cores])
         # The owners have served all reads themselves, unless one was late.
         of_reads = set(re.findall(r'^(\w+){.*operation="read"', page, re.M))
-        assert of_reads == {"dynamo_redundancy_unavailable_buckets"} or load.slowest >= LATE_S
+        assert of_reads == {"dynamo_redundancy_unavailable_buckets"} or load.slowest >= OVERDUE_S
         load = Writers(cluster, ["n1"], "later")
         load.files |= earlier
         load.start()

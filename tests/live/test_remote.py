@@ -15,7 +15,7 @@ from dynamo.errors import (
     Corrupt,
     MissingChunks,
     NotReady,
-    PeerBroke,
+    PeerProtocolError,
     PeerRefused,
     PeerUnreachable,
     StorageFull,
@@ -29,7 +29,7 @@ from dynamo.kernel.peers.api import BATCH_BYTES_MAX
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.peers.treq_client import peer_client
 from dynamo.kernel.replica.local import LocalReplica
-from dynamo.kernel.replica.new_owners import NewOwners
+from dynamo.kernel.replica.new_owners import NewOwnerTracker
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.tree_responder import TreeResponder
 from dynamo.kernel.replica.write_barrier import LayoutWriteBarrier
@@ -42,7 +42,7 @@ from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.request_signing import Signer
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from tests.support.disk import BUCKET_ID, Disk, draft, record
 from tests.support.messages import Loner, dial, peer_api
 from tests.support.processes import ASK_S
@@ -82,12 +82,12 @@ class Pair:
 
     def __init__(self) -> None:
         self.disk = Disk()
-        buckets = BucketTable(self.disk.engine, GroupCommitter(self.disk.engine, run_here))
+        buckets = BucketTable(self.disk.engine, GroupCommitter(self.disk.engine, run_inline))
         view: Any = View()
         records, merkle_index = self.disk.records, self.disk.records.merkle_index
         node_state = NodeState(self.disk.engine, records.committer)
         node_state.actor = "n2"
-        new_owners = NewOwners(view, buckets, merkle_index, ExchangeHistory())
+        new_owners = NewOwnerTracker(view, buckets, merkle_index, ExchangeHistory())
         waits = ReadDependencies(view, merkle_index, node_state, RecoveryProgress("n2"), new_owners)
         exchanges, earlier = new_owners.exchanges, LayoutWriteBarrier(view, records, reactor)
         self.local = LocalReplica(
@@ -108,7 +108,7 @@ class Pair:
 
     def serve(self, signer: Signer, wall: float = NOW) -> str:
         me: Any = Loner()
-        me.answer_hello, me.answer_exchange = lambda asker: HELLO, self._state
+        me.handle_hello, me.handle_exchange = lambda asker: HELLO, self._state
         face = peer_api(self.local, signer, wall, me)
         limit = 64 * 1024 * 1024
         return self.listen(
@@ -211,7 +211,7 @@ async def test_chunks_are_verified_when_they_are_sent_and_received(pair: Pair) -
     pair.disk.chunks.stored[digest] = b"damaged"
     with pytest.raises(Corrupt):
         await far.read_chunk(digest)
-    with pytest.raises(PeerBroke):
+    with pytest.raises(PeerProtocolError):
         await far.write_chunk(digest_of(b"other"), b"not it")
     await far.call(peer_messages.ChunksDiscard((digest,)))
     assert pair.disk.chunks.stored == {}
@@ -295,11 +295,11 @@ async def test_a_peer_with_another_secret_is_rejected_and_changes_nothing(
         lambda: far.write_chunk(digest, b"x"),
         lambda: far.read_chunk(digest),
     ):
-        with pytest.raises(PeerBroke, match="secret"):
+        with pytest.raises(PeerProtocolError, match="secret"):
             await ask()
-    with pytest.raises(PeerBroke, match="secret"):
+    with pytest.raises(PeerProtocolError, match="secret"):
         await far.hello(5.0)
-    with pytest.raises(PeerBroke, match="secret"):
+    with pytest.raises(PeerProtocolError, match="secret"):
         await far.exchange_state(b"x", 5.0)
     assert (pair.disk.read(b"k").versions, pair.disk.chunks.stored, pair.states) == ((), {}, [])
 
@@ -369,9 +369,9 @@ async def test_a_response_that_makes_no_sense_is_an_error_of_the_peer(
     pair: Pair, says: bytes
 ) -> None:
     """Examples are other status codes, redirects, and too few replies."""
-    with pytest.raises(PeerBroke):
+    with pytest.raises(PeerProtocolError):
         await pair.far(pair.say(says)).call(peer_messages.BucketRead("b"))
-    with pytest.raises(PeerBroke):
+    with pytest.raises(PeerProtocolError):
         await pair.far(pair.say(says)).hello(5.0)
 
 
@@ -380,9 +380,9 @@ async def test_a_response_that_is_too_long_is_cut_off(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a peer could fill this node's memory."""
-    monkeypatch.setattr(peer_agent, "ANSWER_BYTES_MAX", 1000)
+    monkeypatch.setattr(peer_agent, "RESPONSE_BYTES_MAX", 1000)
     far = pair.far(pair.say(b"HTTP/1.1 200 OK\r\n\r\n" + bytes(100_000)))
-    with pytest.raises((PeerBroke, PeerUnreachable)):
+    with pytest.raises((PeerProtocolError, PeerUnreachable)):
         await far.call(peer_messages.BucketRead("b"))
 
 

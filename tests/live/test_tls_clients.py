@@ -15,7 +15,7 @@ from select import select
 import pytest
 import pytest_twisted
 
-from dynamo.config.client_certificates import client_authorities, issue
+from dynamo.config.client_certificates import client_authorities, issue_server_certificate
 from tests.support.http import Response, read_responses, request_bytes
 from tests.support.processes import ASK_S, START_S, Cluster, until
 
@@ -33,7 +33,7 @@ class Tls:
     """A node whose clients need TLS."""
 
     def __init__(self, folder: Path) -> None:
-        made = issue("secret", "live", ["127.0.0.1"], time.time())
+        made = issue_server_certificate("secret", "live", ["127.0.0.1"], time.time())
         (folder / "cert.pem").write_bytes(made.certificate)
         (folder / "key.pem").write_bytes(made.key)
         settings = {

@@ -17,7 +17,7 @@ from twisted.internet.threads import deferToThread
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 
-from dynamo.config.client_certificates import client_authorities, issue
+from dynamo.config.client_certificates import client_authorities, issue_server_certificate
 from dynamo.features.deliveries.http_client.client import HttpClients
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from tests.support.fork_server import die_with_parent
@@ -80,7 +80,10 @@ async def test_the_thumbnail_maker_gets_what_it_missed_although_the_sender_dies(
 
 @pytest_twisted.ensureDeferred
 async def test_only_a_trusted_certificate_for_the_right_host_is_accepted() -> None:
-    issued, page = issue("secret", "c", ["localhost"], reactor.seconds()), Resource()
+    issued, page = (
+        issue_server_certificate("secret", "c", ["localhost"], reactor.seconds()),
+        Resource(),
+    )
     page.isLeaf, page.render = True, lambda request: b"hi"
     options = PrivateCertificate.loadPEM(issued.certificate + issued.key).options()
     server = reactor.listenSSL(0, Site(page), options, interface="127.0.0.1")

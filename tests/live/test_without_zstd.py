@@ -53,4 +53,4 @@ def test_a_compressed_chunk_is_unreadable_but_not_corrupt(monkeypatch: pytest.Mo
     stored = chunk_files.compress(bytes(32), TEXT)
     monkeypatch.setattr(chunk_files, "HAS_ZSTD", False)
     with pytest.raises(OSError, match="no zstd module"):
-        chunk_files.content_of(bytes(32), stored)
+        chunk_files.decode_content(bytes(32), stored)

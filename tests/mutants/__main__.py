@@ -17,7 +17,7 @@ from typing import Any
 
 import dynamo.node
 import dynamo.sim.run
-from dynamo.sim.node_logs import silence
+from dynamo.sim.node_logs import silence_logs
 from tests.mutants.hunt import SOUND, Hunt, Kill, hunt_all
 from tests.mutants.of_operator import NEED_OPERATOR
 from tests.mutants.patch import applied
@@ -43,7 +43,7 @@ def main(arguments: list[str] | None = None) -> int:
         for name in names:
             print(f"{name:32} {MUTANTS[name].breaks}")
         return 0
-    silence()
+    silence_logs()
     how: dict[str, Any] = {"jobs": asked.jobs, "cpu_per_seed": asked.cpu}
     first, many = asked.first or 1, asked.seeds or SEEDS
     rest = tuple(range(first, first + many))

@@ -21,7 +21,7 @@ def stopping_at_the_first() -> Iterator[list[tuple[str, str]]]:
     Yields a list, to which each violation is added as (invariant, text).
     """
     violations: list[tuple[str, str]] = []
-    broken, step = Tally.broken, Schedule._step
+    broken, step = Tally.record_violation, Schedule._run_next
 
     def note(tally: Tally, invariant: str, at: float, text: str) -> None:
         violations.append((invariant, text))
@@ -32,5 +32,5 @@ def stopping_at_the_first() -> Iterator[list[tuple[str, str]]]:
             raise Found
         step(schedule)
 
-    with patch.object(Tally, "broken", note), patch.object(Schedule, "_step", stop):
+    with patch.object(Tally, "record_violation", note), patch.object(Schedule, "_run_next", stop):
         yield violations

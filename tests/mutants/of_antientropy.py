@@ -28,7 +28,7 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.kernel.merkle:TreeShape.differing",
+                "dynamo.kernel.merkle:TreeShape.differing_nodes",
                 "if self.hash(leaves, level, node) != theirs",
                 "if node % 2 and self.hash(leaves, level, node) != theirs",
             ),
@@ -53,7 +53,7 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.kernel.storage.records.record_store:RecordStore._committed",
+                "dynamo.kernel.storage.records.record_store:RecordStore._apply_effects",
                 "if effects.moved:",
                 "if False:",
             ),
@@ -125,7 +125,7 @@ MUTANTS = (
         ("I9", "I1"),
         (
             Edit(
-                "dynamo.kernel.replica.read_dependencies:ReadDependencies._lacks",
+                "dynamo.kernel.replica.read_dependencies:ReadDependencies._key_sources",
                 "if self.view.may_be_read_early():",
                 "if False:",
             ),
@@ -155,12 +155,12 @@ MUTANTS = (
         ("I9",),
         (
             Edit(
-                "dynamo.kernel.replica.read_dependencies:ReadDependencies._others",
+                "dynamo.kernel.replica.read_dependencies:ReadDependencies._other_members",
                 "if not self.view.ring.members:",
                 "if False:",
             ),
             Edit(
-                "dynamo.kernel.membership.admission:PeerAdmission.why_refused",
+                "dynamo.kernel.membership.admission:PeerAdmission.refusal_reason",
                 "if self.is_foreign(theirs):",
                 "if False:",
             ),

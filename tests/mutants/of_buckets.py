@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.mutants.patch import Edit, Mutant
 
 REGISTER = "dynamo.kernel.coordinator.buckets.bucket_register:BucketRegister"
-TOLD = "dynamo.kernel.replica.local:LocalReplica._bucket_merge"
+TOLD = "dynamo.kernel.replica.local:LocalReplica._handle_bucket_merge"
 LISTING = "dynamo.kernel.coordinator.listing"
 
 MUTANTS = (
@@ -117,7 +117,7 @@ MUTANTS = (
                 "if False:",
             ),
             Edit(
-                "dynamo.kernel.coordinator.buckets.bucket_closing:BucketClosing.require_open",
+                "dynamo.kernel.coordinator.buckets.bucket_closing:BucketCloser.require_open",
                 "if view.may_lack_metadata():",
                 "if view.may_be_stale():",
             ),
@@ -183,7 +183,7 @@ MUTANTS = (
         ("I12", "I9"),
         (
             Edit(
-                "dynamo.kernel.coordinator.scans:NodeScan.ask",
+                "dynamo.kernel.coordinator.scans:NodeScan.send",
                 "if lacking:",
                 "if False:",
             ),

@@ -13,7 +13,7 @@ from tests.mutants.patch import Edit, Mutant
 
 RECORD = "dynamo.kernel.model.record"
 PROPOSALS = "dynamo.features.conditional_writes.rules.proposals"
-ROUND = "dynamo.features.conditional_writes.rounds:Round"
+ROUND = "dynamo.features.conditional_writes.rounds:PaxosRound"
 WRITER = "dynamo.features.conditional_writes.writer:ConditionalWriter"
 ACCEPTOR = "dynamo.features.conditional_writes.acceptor:Acceptor"
 TAKE_OVER = "dynamo.features.conditional_writes.take_over:ProposalTakeOver"
@@ -168,7 +168,7 @@ MUTANTS = (
         "A proposal from before the purge of a tombstone is still accepted.",
         "accept_arrives_after_the_purge",
         Edit(
-            "dynamo.kernel.peers.api:PeerApi._why_not",
+            "dynamo.kernel.peers.api:PeerApi._rejection_reason",
             "kind.is_fenced",
             "kind.is_fenced and kind.__name__ != 'Accept'",
         ),
@@ -239,7 +239,7 @@ MUTANTS = (
         "A read shows a version that too few owners have.",
         "read_meets_a_write_that_reached_one_owner",
         Edit(
-            "dynamo.kernel.coordinator.replicas:Replicas._bring_up_to_date",
+            "dynamo.kernel.coordinator.replicas:Replicas._repair_owners",
             "quorum.is_exact",
             "False",
         ),

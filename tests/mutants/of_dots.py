@@ -145,7 +145,7 @@ MUTANTS = (
         ("I1", "I3"),
         (
             Edit(
-                "dynamo.kernel.model.record:_record",
+                "dynamo.kernel.model.record:_build_record",
                 "_newest(gone, limit) if gone else {}",
                 "{}",
             ),

@@ -18,7 +18,7 @@ LOOKER = "dynamo.features.feed.file_lookup:FileLookup"
 READER = "dynamo.features.feed.reader:FeedReader"
 RESPONDER = "dynamo.features.feed.responder:FeedResponder"
 LOGS = "dynamo.features.feed.storage.logs"
-WEIGH = "dynamo.features.feed.rules.entries:weigh_change"
+WEIGH = "dynamo.features.feed.rules.entries:classify_change"
 
 SITUATIONS_OF: dict[str, Callable[[], bool]] = {}
 
@@ -85,7 +85,7 @@ MUTANTS = (
         "Tombstones are purged although a reader may come back.",
         lambda: tests.test_a_reader_misses_nothing_if_all_disks_are_replaced("latest"),
         Edit(
-            "dynamo.features.feed.retention:LogTrimming.needs_tombstone",
+            "dynamo.features.feed.retention:LogTrimmer.needs_tombstone",
             "return is_deleted_since(",
             "return False and is_deleted_since(",
         ),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.patch import Edit, Mutant
 
-HANDOFF = "dynamo.kernel.repair.hinted_handoff:HintedHandoff._deliver"
+HANDOFF = "dynamo.kernel.repair.hinted_handoff:HintedHandoff._deliver_batch"
 
 MUTANTS = (
     Mutant(
@@ -25,7 +25,7 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.kernel.storage.records.record_jobs:hold",
+                "dynamo.kernel.storage.records.record_jobs:store_fallback",
                 "if new.has_history():\n        hints.put_hint(",
                 "if False:\n        hints.put_hint(",
             ),
@@ -37,7 +37,7 @@ MUTANTS = (
         ("I6",),
         (
             Edit(
-                "dynamo.kernel.coordinator.replication:ReplicaFanOut._stand_in_for",
+                "dynamo.kernel.coordinator.replication:ReplicaFanOut._hand_off",
                 "    ring.hinted.add(owner)\n    self._keep_hint",
                 "    ring.hinted.add(owner)\n    return\n    self._keep_hint",
             ),
@@ -61,7 +61,7 @@ MUTANTS = (
         ("I6", "I1"),
         (
             Edit(
-                "dynamo.kernel.repair.hinted_handoff:HintedHandoff._send",
+                "dynamo.kernel.repair.hinted_handoff:HintedHandoff._send_record",
                 "self._send_to_target(self.view.replica(target)",
                 "self._send_to_target(self.view.replica(min(\n"
                 "        (m.name for m in self.view.ring.members\n"

@@ -72,7 +72,7 @@ MUTANTS = (
                 "True",
             ),
             Edit(
-                "dynamo.kernel.gossip.swim.joining:Joiner._is_as_new",
+                "dynamo.kernel.gossip.swim.joining:Joiner._is_unjoined_sibling",
                 "if self.joined or",
                 "if True or",
             ),

@@ -11,7 +11,7 @@ MUTANTS = (
         ("I15", "I6"),
         (
             Edit(
-                "dynamo.kernel.gossip.swim.liveness_rules:LivenessRules.learn",
+                "dynamo.kernel.gossip.swim.liveness_rules:LivenessRules.apply_update",
                 "if heard.order > entry.member.order:",
                 "if heard.liveness > entry.member.liveness:",
             ),

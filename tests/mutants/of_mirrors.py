@@ -34,7 +34,7 @@ MUTANTS = (
         (),
         (
             Edit(
-                "dynamo.features.mirrors.stored_state:StoredState._save_announced",
+                "dynamo.features.mirrors.stored_state:MirrorStateStore._save_watermark",
                 'self._save("sent", until_ms)',
                 'self._save("sent", 1)',
             ),

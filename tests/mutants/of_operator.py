@@ -32,7 +32,7 @@ MUTANTS = (
         ("I28",),
         (
             Edit(
-                "dynamo.kernel.repair.purge_rounds:PurgeRounds.why_waiting",
+                "dynamo.kernel.repair.purge_rounds:PurgeRounds.wait_reason",
                 "needs_steady_ring and ",
                 "",
             ),

@@ -49,7 +49,7 @@ MUTANTS = (
         ("I8", "I9"),
         (
             Edit(
-                "dynamo.kernel.coordinator.reads:QuorumRead._ask_here",
+                "dynamo.kernel.coordinator.reads:QuorumRead._query_local",
                 "if begun is not None and not self._members_awaited():",
                 "if begun is not None:",
             ),
@@ -85,7 +85,7 @@ MUTANTS = (
         ("I9",),
         (
             Edit(
-                "dynamo.kernel.coordinator.preference_cache:PreferenceCache._prefer",
+                "dynamo.kernel.coordinator.preference_cache:PreferenceCache._preference_in_ring",
                 "view.is_healthy, strict,",
                 "view.is_healthy, False,",
             ),
@@ -109,12 +109,12 @@ MUTANTS = (
         ("I1", "I6", "I8"),
         (
             Edit(
-                "dynamo.kernel.coordinator.preference_cache:PreferenceCache._prefer",
+                "dynamo.kernel.coordinator.preference_cache:PreferenceCache._preference_in_ring",
                 "ring.ranking(partition), n,",
                 "_turned(ring.ranking(partition), view.name), n,",
             ),
             Edit(
-                "dynamo.kernel.coordinator.preference_cache:PreferenceCache._prefer",
+                "dynamo.kernel.coordinator.preference_cache:PreferenceCache._preference_in_ring",
                 "    view = self.view\n",
                 "    from tests.mutants.shadow import turned as _turned\n    view = self.view\n",
             ),
@@ -141,7 +141,7 @@ MUTANTS = (
         ("I14",),
         (
             Edit(
-                "dynamo.rest.conditional_requests:admit_condition",
+                "dynamo.rest.conditional_requests:build_guarded_condition",
                 "write_condition(if_match, if_none_match, shown)",
                 "None",
             ),

@@ -100,7 +100,7 @@ MUTANTS = (
         "I24",
         lambda: retries.test_a_wiped_owner_does_not_make_a_retry_look_new(1, 3, False, "latest"),
         Edit(
-            "dynamo.kernel.coordinator.timestamp_reads:StampInquiry.is_new_write",
+            "dynamo.kernel.coordinator.timestamp_reads:TimestampQuery.is_new_write",
             "reply.is_current and ",
             "",
         ),
@@ -140,7 +140,9 @@ MUTANTS = (
             False
         ),
         Edit(
-            "dynamo.kernel.membership.cluster_clock:AgreedClock._compare", "own + correction", "own"
+            "dynamo.kernel.membership.cluster_clock:AgreedClock._recompute_offset",
+            "own + correction",
+            "own",
         ),
     ),
     _without(
@@ -171,7 +173,7 @@ MUTANTS = (
         "I13",
         chunks.test_a_new_owner_verifies_the_chunks_that_it_has_already,
         Edit(
-            "dynamo.kernel.rebalance.pull_pass:PartitionPull._complete",
+            "dynamo.kernel.rebalance.pull_pass:PartitionPull._complete_merge",
             "await self._fetch_chunks(outcome)",
             "pass",
         ),

@@ -19,7 +19,7 @@ UNTAKEN = Edit(
 """Reads switch to the pending ring even if no new owner of some keys has them."""
 
 UNFENCED = Edit(
-    "dynamo.kernel.replica.write_barrier:LayoutWriteBarrier.may_come",
+    "dynamo.kernel.replica.write_barrier:LayoutWriteBarrier.is_pending",
     'layout.stage == "coming"',
     "False",
 )
@@ -109,7 +109,7 @@ MUTANTS = (
         ("I16", "I9"),
         (
             Edit(
-                "dynamo.kernel.coordinator.replication:ReplicaFanOut._answer_if_decided",
+                "dynamo.kernel.coordinator.replication:ReplicaFanOut._resolve_if_decided",
                 "for ring in self._rings:",
                 "for ring in self._rings[:1]:",
             ),
@@ -138,7 +138,7 @@ MUTANTS = (
         ("I16", "I9"),
         (
             Edit(
-                "dynamo.kernel.rebalance.ownership_transfer:OwnershipTransfer._is_late",
+                "dynamo.kernel.rebalance.ownership_transfer:OwnershipTransfer._is_lagging",
                 "acked_layout(name) < self._layout.version",
                 "acked_layout(name) < 0",
             ),
@@ -195,7 +195,7 @@ MUTANTS = (
         ("I16", "I3"),
         (
             Edit(
-                "dynamo.kernel.peers.api:PeerApi._why_not",
+                "dynamo.kernel.peers.api:PeerApi._rejection_reason",
                 "if not are_compatible(mine, theirs, min_layout)",
                 "if False",
             ),

@@ -14,7 +14,7 @@ MUTANTS = (
         ("I10", "I1"),
         (
             Edit(
-                "dynamo.kernel.storage.disk.group_commit:GroupCommitter._begin",
+                "dynamo.kernel.storage.disk.group_commit:GroupCommitter._begin_commit",
                 "self._run(lambda: self._engine.commit(jobs))",
                 "Deferred()\n"
                 "    early = self._run(lambda: commit.callback(self._engine.commit(jobs)))\n"
@@ -53,12 +53,12 @@ MUTANTS = (
         ("I5", "I1"),
         (
             Edit(
-                "dynamo.kernel.membership.actor_allocation:_unused",
+                "dynamo.kernel.membership.actor_allocation:_unused_actor",
                 "if seen else name",
                 "if False else name",
             ),
             Edit(
-                "dynamo.kernel.membership.actor_allocation:ActorAllocator.draw",
+                "dynamo.kernel.membership.actor_allocation:ActorAllocator.allocate",
                 "actor_epoch = random_epoch(self._rng)",
                 "actor_epoch = 1",
             ),
@@ -95,7 +95,7 @@ MUTANTS = (
         ("I13",),
         (
             Edit(
-                "dynamo.kernel.storage.disk.chunks:verify",
+                "dynamo.kernel.storage.disk.chunks:verify_digest",
                 "if digest_of(data) != digest:",
                 "if False:",
             ),
@@ -161,7 +161,7 @@ MUTANTS = (
         ("I8", "I9"),
         (
             Edit(
-                "dynamo.kernel.storage.records.record_rows:require",
+                "dynamo.kernel.storage.records.record_rows:require_intact",
                 "if kept.is_corrupt:",
                 "if False:",
             ),

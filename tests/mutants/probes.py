@@ -162,7 +162,7 @@ def _() -> bool:
     cluster = TestCluster(3)
     cluster.get("n1", "k")
     cluster.pass_time(60)
-    return not any(cluster.schedule.pending(node.reactor) for node in cluster.nodes.values())
+    return not any(cluster.schedule.pending_names(node.reactor) for node in cluster.nodes.values())
 
 
 # Storage.

@@ -47,7 +47,9 @@ def test_hunt_stops_at_the_first_violation_but_normal_runs_continue() -> None:
     """This saves time. Outside of a hunt, a run continues after a violation."""
     schedule, tally = Schedule(), Tally()
     for number in (1, 2, 3):
-        schedule.callLater(number, lambda number=number: tally.broken(f"I{number}", 0.0, "text"))
+        schedule.callLater(
+            number, lambda number=number: tally.record_violation(f"I{number}", 0.0, "text")
+        )
     with pytest.raises(Found), stopping_at_the_first() as violations:
         schedule.run_until(schedule.now + 10)
     assert violations == [("I1", "text")]

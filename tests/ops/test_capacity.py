@@ -10,7 +10,7 @@ import pytest
 from dynamo.cli.capacity import capacity_lines
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.wire.node_info import DiskSpace
-from dynamo.ops.capacity.store import ROOM
+from dynamo.ops.capacity.store import USAGE_HISTORY_KEY
 from tests.support.s3 import S3Cluster
 
 GB, DAY = 10**9, 86400
@@ -28,7 +28,7 @@ class Store:
     def pass_days(self, days: int, free: int) -> None:
         self.days += days
         for node in self.cluster.up:
-            store = node.self_check.room.store
+            store = node.self_check.capacity.store
             store.disk.health.space = DiskSpace(100 * GB, free + RESERVE_BYTES)
             store.wall_clock = lambda: 1.8e9 + self.days * DAY
         self.cluster.pass_time(6)
@@ -82,15 +82,17 @@ def test_a_member_that_is_down_is_reported_and_the_files_still_count() -> None:
 def test_a_damaged_history_starts_over() -> None:
     store = Store()
     store.pass_days(0, free=90 * GB)
-    store.cluster.nodes["n2"].engine.commit([lambda txn: txn.put("meta", ROOM, b"garbage")])
-    assert store.restart().self_check.room.store.history.samples == ()
+    store.cluster.nodes["n2"].engine.commit(
+        [lambda txn: txn.put("meta", USAGE_HISTORY_KEY, b"garbage")]
+    )
+    assert store.restart().self_check.capacity.store.history.samples == ()
 
 
 def test_inodes_limit_the_capacity_and_are_reported_before_they_run_out() -> None:
     store = Store()
     for node in store.cluster.up:
         space = DiskSpace(100 * GB, 91 * GB, inodes=100_000, inodes_free=10_000)
-        node.self_check.room.store.disk.health.space = space
+        node.self_check.capacity.store.disk.health.space = space
     store.cluster.pass_time(6)
     assert store.room()["fits"] == GB
     problems = store.get("/v1/problems")

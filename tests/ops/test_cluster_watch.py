@@ -34,9 +34,9 @@ class Watcher:
 
     def look(self) -> list[tuple[str, Any]] | None:
         """Return what has changed since the last look, None if the client has to begin anew."""
-        self.watch.look()
-        events = self.log.after(self.seen)
-        self.seen = self.log.last
+        self.watch.poll()
+        events = self.log.events_after(self.seen)
+        self.seen = self.log.last_number
         return None if events is None else [(e.kind, json.loads(e.data)) for e in events]
 
     def members(self) -> dict[str, Any]:

@@ -21,7 +21,7 @@ class Reader:
         self.resets = 0
 
     def read(self, log: EventLog) -> None:
-        events = log.after(self.seen)
+        events = log.events_after(self.seen)
         if events is None:
             self.resets += 1
             self.states, events = {}, log.states()
@@ -31,13 +31,13 @@ class Reader:
                 self.states[name] = value
             else:
                 self.notices.append(event.data)
-        self.seen = log.last
+        self.seen = log.last_number
 
 
 @given(STEPS)
 def test_a_client_that_reads_now_and_then_knows_the_present_states(steps: list[Step]) -> None:
     """It gets each notice once and in order, unless it has to begin anew."""
-    log, reader, states = EventLog(kept=5), Reader(), dict[bytes, bytes]()
+    log, reader, states = EventLog(capacity=5), Reader(), dict[bytes, bytes]()
     happened: list[bytes] = []
     for count, (step, number) in enumerate([*steps, ("read", 0)]):
         name, value = b"%d" % number, b"%d" % count
@@ -65,21 +65,21 @@ def test_a_state_that_did_not_change_is_no_event() -> None:
     log.set_state("members", "n1", b"alive")
     log.set_state("members", "n1", b"alive")
     log.remove_state("members", "n2")
-    assert (log.last, log.after(1)) == (1, [])
+    assert (log.last_number, log.events_after(1)) == (1, [])
 
 
 def test_only_the_latest_notices_are_kept() -> None:
     """A client that misses an older one has to begin anew."""
-    log = EventLog(kept=2)
+    log = EventLog(capacity=2)
     for number in range(1, 5):
         log.add_notice("happened", b"%d" % number)
     latest = [Event(4, "happened", b"4"), Event(3, "happened", b"3")]
     assert log.latest_notices(10) == latest
     assert log.latest_notices(1) == latest[:1]
-    assert log.after(2) == latest[::-1]
-    assert log.after(1) is None
+    assert log.events_after(2) == latest[::-1]
+    assert log.events_after(1) is None
 
 
 def test_future_sequence_number_is_unknown() -> None:
-    assert EventLog().after(1) is None
-    assert EventLog().after(-1) is None
+    assert EventLog().events_after(1) is None
+    assert EventLog().events_after(-1) is None

@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 
 from dynamo.http.site import site
 from dynamo.ops.events.event_log import EventLog
-from dynamo.ops.events.event_streams import BEAT_S, HEARTBEAT_S, STREAMS_MAX, EventStreams
+from dynamo.ops.events.event_streams import HEARTBEAT_S, STREAMS_MAX, TICK_INTERVAL_S, EventStreams
 from dynamo.ops.events.events_api import EventsApi
 from dynamo.ops.processes import HostProcesses
 from tests.support.http import Client, logged_errors, request_bytes
@@ -104,7 +104,7 @@ def test_a_stream_begins_with_the_present_state_and_continues_with_changes() -> 
     node.member("n2", 3)
     node.happen("n2 grows.")
     node.member("n2", 4)
-    node.pass_time(BEAT_S)
+    node.pass_time(TICK_INTERVAL_S)
     assert watcher.read() == [members(("n2", 4)), happened("n2 grows.")]
 
 
@@ -137,7 +137,7 @@ def test_one_slow_poll_delays_no_events() -> None:
     Watcher(node)
     node.pass_time(5)
     node.look_s = 0.04
-    node.pass_time(BEAT_S)
+    node.pass_time(TICK_INTERVAL_S)
     node.look_s, seen = 0.0, len(node.looks)
     node.pass_time(2)
     assert len(node.looks) - seen >= 3
@@ -147,7 +147,7 @@ def test_a_client_that_comes_back_gets_what_it_missed() -> None:
     node = Node()
     first = Watcher(node)
     node.happen("one")
-    node.pass_time(BEAT_S)
+    node.pass_time(TICK_INTERVAL_S)
     assert first.read()[-1] == happened("one")
     first.close()
     node.happen("two")
@@ -162,7 +162,7 @@ def test_a_connection_may_break_between_two_notices() -> None:
     watcher.read()
     node.happen("one")
     node.happen("two")
-    node.pass_time(BEAT_S)
+    node.pass_time(TICK_INTERVAL_S)
     whole = watcher.wire.value()
     watcher.wire.clear()
     watcher.wire.write(whole[: whole.index(b"\n\n") + 2])
@@ -190,14 +190,14 @@ def test_a_client_that_does_not_read_gets_only_the_latest_state_later() -> None:
         node.pass_time(1)
     assert (lazy.read(), len(busy.read())) == ([], 5)
     lazy.channel.resumeProducing()
-    node.pass_time(BEAT_S)
+    node.pass_time(TICK_INTERVAL_S)
     assert lazy.read() == [members(("n1", 4))]
     lazy.channel.pauseProducing()
     for number in range(5):
         node.happen(str(number))
     node.pass_time(1)
     lazy.channel.resumeProducing()
-    node.pass_time(BEAT_S)
+    node.pass_time(TICK_INTERVAL_S)
     assert lazy.read() == [("reset", {}), members(("n1", 4))]
 
 
@@ -208,7 +208,7 @@ def test_a_quiet_stream_has_a_heartbeat() -> None:
     watcher.read()
     node.pass_time(HEARTBEAT_S - 1)
     assert watcher.wire.value() == b""
-    node.pass_time(1 + BEAT_S)
+    node.pass_time(1 + TICK_INTERVAL_S)
     assert watcher.wire.value() == b":\n\n"
     assert watcher.read() == []
 

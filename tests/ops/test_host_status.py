@@ -7,12 +7,12 @@ import attrs
 from dynamo.features.multicore.host_problems import merge_problems
 from dynamo.kernel.events import NoticeReport
 from dynamo.kernel.interfaces import MemberStatus
-from dynamo.kernel.quorum.counting import fault_clause
+from dynamo.kernel.quorum.counting import describe_faults
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.cluster.host_status import host_statuses
-from dynamo.ops.events.deduplication import Repeats
+from dynamo.ops.events.deduplication import NoticeDeduplicator
 from dynamo.ops.problems.rules.cluster_rules import find_problems
-from dynamo.ops.problems.rules.snapshot import DiskState, Neighbour, Partitions, Snapshot
+from dynamo.ops.problems.rules.snapshot import DiskState, Partitions, PeerSnapshot, Snapshot
 from tests.support.surveys import availability_of
 
 
@@ -31,7 +31,7 @@ def test_a_disk_that_processes_share_counts_once() -> None:
 
 def test_a_full_disk_is_one_problem_but_each_process_has_its_own_damage() -> None:
     disk = DiskState(full=True, damaged=2)
-    seen = Snapshot(name="n1", disk=disk, neighbours=(Neighbour(name="n2"),))
+    seen = Snapshot(name="n1", disk=disk, peers=(PeerSnapshot(name="n2"),))
     found = [[(p, 9.0 - n) for p in find_problems(attrs.evolve(seen, process=n))] for n in (1, 2)]
     assert [(problem.says, since) for problem, since in merge_problems(found)] == [
         ("The disk of n1 is full.", 7.0),
@@ -43,7 +43,7 @@ def test_a_full_disk_is_one_problem_but_each_process_has_its_own_damage() -> Non
 def test_a_missing_process_with_the_only_replicas_is_not_called_harmless() -> None:
     seen = Snapshot(
         name="n1",
-        neighbours=(Neighbour(name="n1/2", liveness="dead", away_s=3.0),),
+        peers=(PeerSnapshot(name="n1/2", liveness="dead", downtime_s=3.0),),
         silent_processes=("n1/2",),
         partitions=Partitions(8, 0, 8),
         availability=availability_of(8),
@@ -55,11 +55,11 @@ def test_a_missing_process_with_the_only_replicas_is_not_called_harmless() -> No
 
 
 def test_identical_reports_from_one_host_are_deduplicated() -> None:
-    repeats = Repeats()
+    repeats = NoticeDeduplicator()
 
     def is_told(reporter: str, at: float, seconds: int) -> bool:
         text = f"Resolved after {seconds} s: The disk is full."
-        return not repeats.is_repeat(reporter, NoticeReport(1, at, "problem_ended", "", text))
+        return not repeats.check_duplicate(reporter, NoticeReport(1, at, "problem_ended", "", text))
 
     assert is_told("n1", 0, 10)
     assert not is_told("n1/2", 4, 15)
@@ -69,5 +69,5 @@ def test_identical_reports_from_one_host_are_deduplicated() -> None:
 
 
 def test_a_rejection_names_the_host_of_a_process() -> None:
-    told = fault_clause({"n3/2": "n3/2: refused the connection."}, ["n2"])
+    told = describe_faults({"n3/2": "n3/2: refused the connection."}, ["n2"])
     assert told == "n3 (process 2): refused the connection; n2: no answer"

@@ -30,9 +30,9 @@ def test_anti_entropy_compares_before_its_interval_has_passed() -> None:
     store = S3Cluster(2, repair={"interval": 3600})
     store.cluster.pass_time(5)
     task = store.cluster.nodes["n1"].repair
-    next_round = task._rounds["n2"].due
+    next_round = task._schedules["n2"].due_at
     hurry(store, task.name)
-    assert store.cluster.clock.seconds() < task._rounds["n2"].due != next_round
+    assert store.cluster.clock.seconds() < task._schedules["n2"].due_at != next_round
 
 
 def test_cleanup_retries_before_its_backoff_has_passed() -> None:

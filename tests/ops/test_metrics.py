@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from dynamo.kernel.metrics import SECONDS, Gauge, Metrics
+from dynamo.kernel.metrics import LATENCY_BOUNDS_S, Gauge, Metrics
 from dynamo.kernel.wire.traffic import TrafficReport
 
 
@@ -21,18 +21,20 @@ def test_requests_are_counted_by_route_and_duration() -> None:
     """A histogram bucket counts all requests that took as long as its bound or less."""
     metrics = Metrics()
     metrics.add_gauges(lambda: [Gauge("hints", {("n2",): 3}, ("target",))])
-    for status, seconds in ((200, SECONDS[0]), (200, 0.3), (404, 99.0)):
-        metrics.request_answered("/a", "GET", status, seconds)
-    metrics.request_answered("/b", "PUT", 200, 0.0)
+    for status, seconds in ((200, LATENCY_BOUNDS_S[0]), (200, 0.3), (404, 99.0)):
+        metrics.record_response("/a", "GET", status, seconds)
+    metrics.record_response("/b", "PUT", 200, 0.0)
     found = scraped(metrics)
     route = (("method", "GET"), ("route", "/a"))
     assert found["dynamo_requests_total", (*route, ("status", "200"))] == 2
     assert found["dynamo_requests_total", (*route, ("status", "404"))] == 1
-    upto = [found["dynamo_request_seconds_bucket", (("le", str(s)), *route)] for s in SECONDS]
+    upto = [
+        found["dynamo_request_seconds_bucket", (("le", str(s)), *route)] for s in LATENCY_BOUNDS_S
+    ]
     assert upto == [1.0] * 8 + [2.0] * 5
     assert found["dynamo_request_seconds_bucket", (("le", "+Inf"), *route)] == 3
     assert found["dynamo_request_seconds_count", route] == 3
-    assert found["dynamo_request_seconds_sum", route] == SECONDS[0] + 0.3 + 99.0
+    assert found["dynamo_request_seconds_sum", route] == LATENCY_BOUNDS_S[0] + 0.3 + 99.0
     assert found["dynamo_hints", (("target", "n2"),)] == 3
 
 
@@ -54,12 +56,12 @@ def test_the_traffic_is_that_of_buckets_and_files() -> None:
     metrics = Metrics()
     assert metrics.traffic(0.0) == TrafficReport(0.0, None, 0)
     for route in ("/v1/buckets/<bucket>/objects/<rest:key>", "/create/file/"):
-        metrics.request_answered(route, "PUT", 200, 0.004)
-    metrics.request_answered("/file/<bucket>/<rest:name>", "GET", 500, 0.004)
+        metrics.record_response(route, "PUT", 200, 0.004)
+    metrics.record_response("/file/<bucket>/<rest:name>", "GET", 500, 0.004)
     for route in ("/metrics", "/v1/cluster", "/peer/call"):
-        metrics.request_answered(route, "GET", 503, 9.0)
-    metrics.request_answered("none", "GET", 404, 9.0)
-    metrics.request_answered("none", "PUT", 503, 0.0)
+        metrics.record_response(route, "GET", 503, 9.0)
+    metrics.record_response("none", "GET", 404, 9.0)
+    metrics.record_response("none", "PUT", 503, 0.0)
     told = metrics.traffic(2.0)
     assert (told.requests_per_second, told.failed_last_hour) == (2.0, 2)
     assert told.p99 == pytest.approx(0.005, abs=0.0001)

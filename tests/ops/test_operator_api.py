@@ -82,7 +82,7 @@ def test_the_list_shows_each_task_and_the_admission_control() -> None:
         "admission": {"share": 1.0, "foreground_p99": None, "target": 0.05},
     }
     for i in range(3):
-        desk.admission.request_waited(2.0 + i, 3.0)
+        desk.admission.record_latency(2.0 + i, 3.0)
     desk.clock.advance(2.5)
     admission = desk.ask("GET").json()["admission"]
     assert (admission["share"], admission["target"]) == (0.25, 0.05)
@@ -197,7 +197,7 @@ def test_a_member_is_described_with_its_traffic_and_start() -> None:
 def test_a_ready_node_passes_its_check_without_evaluating_all_problem_rules() -> None:
     (node,) = S3Cluster(1).cluster.up
     with patch.object(SelfCheck, "problems", side_effect=AssertionError):
-        assert node.self_check.why_host_not_ready() is None
+        assert node.self_check.host_readiness_problem() is None
 
 
 @pytest.mark.long

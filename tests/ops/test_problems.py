@@ -12,8 +12,8 @@ from dynamo.kernel.redundancy.rules.availability import Availability
 from dynamo.ops.problems.rules.cluster_rules import find_problems
 from dynamo.ops.problems.rules.snapshot import (
     DiskState,
-    Neighbour,
     Partitions,
+    PeerSnapshot,
     Problem,
     Remedy,
     Snapshot,
@@ -29,8 +29,8 @@ WELL = Snapshot(
     alive=4,
     partitions=Partitions(64),
     availability=availability_of(),
-    neighbours=(Neighbour(name="n2"), Neighbour(name="n3")),
-    disk=DiskState(where="/data"),
+    peers=(PeerSnapshot(name="n2"), PeerSnapshot(name="n3")),
+    disk=DiskState(path="/data"),
 )
 
 
@@ -44,7 +44,7 @@ def on_disk(**changes: Any) -> list[Problem]:
 
 
 def neighbour(**changes: Any) -> list[Problem]:
-    return found(neighbours=(attrs.evolve(WELL.neighbours[0], **changes), WELL.neighbours[1]))
+    return found(neighbours=(attrs.evolve(WELL.peers[0], **changes), WELL.peers[1]))
 
 
 def test_a_healthy_cluster_has_no_problems() -> None:
@@ -167,7 +167,7 @@ def test_each_rule_finds_its_problem(
 def test_members_of_a_zone_that_die_together_are_reported_once() -> None:
     """Others of the zone may have been down for long. Members of several zones are a chance."""
     members = [("n2", "z1", 99.0), ("n3", "z1", 7.0), ("n4", "z1", 5.5), ("n5", "z2", 5.0)]
-    neighbours = tuple(Neighbour(name=n, zone=z, died_s=s) for n, z, s in members)
+    neighbours = tuple(PeerSnapshot(name=n, zone=z, died_s=s) for n, z, s in members)
     (problem,) = found(neighbours=neighbours)
     assert (problem.code, problem.about) == ("zone_away", "z1")
     assert problem.says == "n3 and n4 of zone z1 went down at the same time."
@@ -191,13 +191,13 @@ def test_file_share_is_human_readable(count: int, share: str) -> None:
 
 
 def test_member_whose_replicas_cannot_move_is_replaced_and_not_removed() -> None:
-    away = (Neighbour(name="n2", away_s=5.0), Neighbour(name="n3"))
+    away = (PeerSnapshot(name="n2", downtime_s=5.0), PeerSnapshot(name="n3"))
     few = attrs.evolve(WELL, members=3, alive=2, silent=("n2",), partitions=Partitions(0, 64))
-    problems = {p.code: p for p in find_problems(attrs.evolve(few, neighbours=away))}
+    problems = {p.code: p for p in find_problems(attrs.evolve(few, peers=away))}
     command = problems["node_away"].do[1].command
     assert command == "dynamo ring replace n2 --node 127.0.0.1:8001"
-    away += (Neighbour(name="n4", away_s=5.0),)
-    half = attrs.evolve(few, members=4, silent=("n2", "n4"), neighbours=away)
+    away += (PeerSnapshot(name="n4", downtime_s=5.0),)
+    half = attrs.evolve(few, members=4, silent=("n2", "n4"), peers=away)
     gone = [p.do[1] for p in find_problems(half) if p.code == "node_away"]
     assert [remedy.command.split()[2] for remedy in gone] == ["replace"] * 2, "no majority is left"
     assert all("would be lost" in remedy.text for remedy in gone)
@@ -215,19 +215,19 @@ def test_member_whose_replicas_cannot_move_is_replaced_and_not_removed() -> None
 def test_members_that_are_down_are_removed_together_if_enough_remain(
     changes: dict[str, Any], command: str
 ) -> None:
-    down = tuple(Neighbour(name=name, away_s=5.0) for name in ("n2", "n3"))
+    down = tuple(PeerSnapshot(name=name, downtime_s=5.0) for name in ("n2", "n3"))
     problem, _ = found(members=5, alive=3, neighbours=down, **changes)
     assert problem.do[1].command == f"dynamo ring {command} --node 127.0.0.1:8001"
 
 
 def test_waiting_for_a_removal_is_advised_only_if_no_other_member_is_down() -> None:
-    removed = Neighbour(name="n2", away_s=5.0, is_removed=True)
+    removed = PeerSnapshot(name="n2", downtime_s=5.0, is_removed=True)
     assert found(neighbours=(removed,))[0].do[0].command.startswith("dynamo wait")
-    assert found(neighbours=(removed, Neighbour(name="n3", away_s=5.0)))[0].do == ()
+    assert found(neighbours=(removed, PeerSnapshot(name="n3", downtime_s=5.0)))[0].do == ()
 
 
 def test_a_recovering_node_warns_of_loss_before_a_removal() -> None:
-    (problem,) = found(neighbours=(Neighbour(name="n2", away_s=5.0),), is_recovering=True)
+    (problem,) = found(neighbours=(PeerSnapshot(name="n2", downtime_s=5.0),), is_recovering=True)
     assert "would be lost" in problem.do[1].text
 
 
@@ -235,18 +235,20 @@ def test_commands_fit_a_node_that_talks_tls() -> None:
     safe = attrs.evolve(WELL, has_tls=True, paused=("scrub",))
     (paused,) = find_problems(safe)
     assert 'Bearer $DYNAMO_ADMIN_TOKEN" https://127.0.0.1:8001/v1/' in paused.do[0].command
-    away = find_problems(attrs.evolve(safe, neighbours=(Neighbour(name="n2", away_s=5.0),)))
+    away = find_problems(attrs.evolve(safe, peers=(PeerSnapshot(name="n2", downtime_s=5.0),)))
     assert away[0].do[1].command.endswith(" --node https://127.0.0.1:8001")
 
 
 def test_a_node_that_is_down_is_not_called_harmless_while_reads_fail() -> None:
-    problems = found(alive=1, silent=("n2", "n3"), neighbours=(Neighbour(name="n2", away_s=1.0),))
+    problems = found(
+        alive=1, silent=("n2", "n3"), neighbours=(PeerSnapshot(name="n2", downtime_s=1.0),)
+    )
     assert [problem.code for problem in problems] == ["quorum_lost", "node_away"]
     assert problems[1].says == "n2 is down."
 
 
 def test_no_availability_is_claimed_that_was_not_checked_or_that_a_remedy_denies() -> None:
-    down = tuple(Neighbour(name=name, away_s=5.0) for name in ("n2", "n3"))
+    down = tuple(PeerSnapshot(name=name, downtime_s=5.0) for name in ("n2", "n3"))
     problem, _ = found(members=5, alive=3, neighbours=down)
     assert problem.says == "n2 is down. Requests still succeed."
     assert "may have no replica" in problem.do[1].text
@@ -263,7 +265,7 @@ def test_each_command_of_a_feature_names_the_node() -> None:
 
 def test_the_clock_that_differs_from_all_others_is_the_wrong_one() -> None:
     """If two neighbours agree with each other, this node's clock is more likely wrong."""
-    ahead = tuple(Neighbour(name=name, clock_ahead_s=60.0) for name in ("n2", "n3"))
+    ahead = tuple(PeerSnapshot(name=name, clock_ahead_s=60.0) for name in ("n2", "n3"))
     (problem,) = found(neighbours=ahead)
     assert (problem.about, problem.says) == ("n1", "The clock of n1 is 60 s behind the others.")
 
@@ -289,7 +291,7 @@ def test_seeds_are_not_blamed_if_the_disk_keeps_a_node_from_joining() -> None:
 
 
 def test_a_member_that_may_have_the_only_replica_is_not_called_harmless() -> None:
-    away = (Neighbour(name="n2", away_s=5.0),)
-    (problem,) = find_problems(attrs.evolve(WELL, neighbours=away, copies_least=1))
+    away = (PeerSnapshot(name="n2", downtime_s=5.0),)
+    (problem,) = find_problems(attrs.evolve(WELL, peers=away, copies_least=1))
     assert "still available" not in problem.says
     assert "would be lost" in problem.do[1].text

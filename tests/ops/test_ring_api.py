@@ -11,12 +11,12 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from dynamo.errors import NoSuchMember, NotReady, Refused
+from dynamo.errors import NoSuchMember, NotReady, OperationRefused
 from dynamo.http.site import site
 from dynamo.kernel.interfaces import Liveness, MemberStatus, RingChangeStatus
-from dynamo.kernel.ring.layout.change_plan import Held, Rates, plan
+from dynamo.kernel.ring.layout.change_plan import DataUsage, ReceiveRates, estimate_change
 from dynamo.kernel.ring.layout.data_requirements import Moving
-from dynamo.kernel.ring.layout.layout import Layout, with_member, without
+from dynamo.kernel.ring.layout.layout import Layout, with_host_members, without_members
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.ops.cluster.ring_api import RingApi, change_json
@@ -158,13 +158,13 @@ class Desk:
         return self.client.ask("POST", f"/v1/cluster/{path}", body)
 
 
-HELD = {name: Held(OBJECTS, BYTES) for name in NAMES}
-RATES = Rates(2000, 32 * 2**20)
+HELD = {name: DataUsage(OBJECTS, BYTES) for name in NAMES}
+RATES = ReceiveRates(2000, 32 * 2**20)
 
 
 def expected(view: View, members: tuple[RingMember, ...], alive: str = "abcde", **more: Any) -> Any:
     given: dict[str, Any] = {"held": HELD, "rates": RATES, "limit": 10**6, **more}
-    return plan(view.ring, members, alive=set(alive), **given)
+    return estimate_change(view.ring, members, alive=set(alive), **given)
 
 
 @pytest.mark.parametrize(
@@ -183,7 +183,9 @@ def test_a_plan_lists_the_moves_to_the_next_ring(query: str, member: RingMember 
     desk = Desk()
     told = desk.plan(query)
     members = desk.view.ring.members
-    wanted = with_member(members, member) if member is not None else without(members, "b")
+    wanted = (
+        with_host_members(members, member) if member is not None else without_members(members, "b")
+    )
     made = expected(desk.view, wanted)
     assert (told.status, desk.view.refreshed) == (200, 1)
     assert told.json() == {
@@ -241,7 +243,7 @@ def test_a_plan_reports_why_its_change_would_be_rejected() -> None:
     assert told["moves"]
     assert told["why_not"].startswith("d is up. Let it leave")
     assert desk.plan("leave=d").json()["why_not"] is None
-    three = without(desk.view.ring.members, "d")
+    three = without_members(desk.view.ring.members, "d")
     desk.view.ring = Ring(three, PARTITIONS, 3)
     desk.view.layout = Layout(9, 1, desk.view.ring.members)
     assert "add a node first" in desk.plan("leave=c").json()["why_not"]
@@ -264,7 +266,7 @@ def test_a_plan_needs_no_layout() -> None:
     desk = Desk()
     desk.view.layout = Layout()
     told = desk.plan("leave=b").json()
-    wanted = without(desk.view.ring.members, "b")
+    wanted = without_members(desk.view.ring.members, "b")
     assert told["ring_version"]["then"] == Ring(wanted, PARTITIONS, 3).version
 
 
@@ -428,7 +430,7 @@ def test_a_long_body_is_rejected() -> None:
 @pytest.mark.parametrize(
     ("error", "status", "code"),
     [
-        (Refused("not_dead", "c is not dead."), 409, "not_dead"),
+        (OperationRefused("not_dead", "c is not dead."), 409, "not_dead"),
         (NoSuchMember("c"), 404, "no_such_member"),
         (NotReady("Two of five members agreed in time."), 503, "not_ready"),
     ],
@@ -448,7 +450,7 @@ def test_a_rejected_change_is_answered_with_the_reason(
 def test_a_rejection_because_of_another_change_says_when_that_change_ends(path: str) -> None:
     """It also says what the other change waits for, if that is known."""
     desk = Desk()
-    desk.changer.fails = Refused("change_under_way", "c is still joining.")
+    desk.changer.fails = OperationRefused("change_under_way", "c is still joining.")
     body = b'{"name": "c"}' if path == "remove" else b""
     assert desk.post(path, body).json()["detail"] == "c is still joining."
     members = desk.view.ring.members

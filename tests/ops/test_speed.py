@@ -13,8 +13,8 @@ from twisted.internet.task import Clock
 
 from dynamo.kernel.storage.disk.sync_latency import SyncTimes
 from dynamo.kernel.wire.speed import SpeedReport
-from dynamo.ops.problems.rules.snapshot import Neighbour, Partitions, Problem
-from dynamo.ops.speed.rules import Beat, StallMeter, is_sync_slow
+from dynamo.ops.problems.rules.snapshot import Partitions, PeerSnapshot, Problem
+from dynamo.ops.speed.rules import StallMeter, TimerSample, is_sync_slow
 from dynamo.runtime.cpu_times import read_cpu_times
 from tests.ops.test_problems import WELL, found, neighbour
 
@@ -22,12 +22,14 @@ PAUSED = SpeedReport("paused", True, 0.2)
 STARVING = SpeedReport("starved", False, 1.7)
 
 
-def judge(beats: list[Beat], seconds: float = 40.0, meter: StallMeter | None = None) -> SpeedReport:
+def judge(
+    beats: list[TimerSample], seconds: float = 40.0, meter: StallMeter | None = None
+) -> SpeedReport:
     """Return the verdict after these beats have been repeated for so long."""
     meter, report = meter or StallMeter(), SpeedReport()
     for beat in cycle(beats):
         meter.add(beat)
-        report, seconds = meter.judge(), seconds - beat.elapsed
+        report, seconds = meter.assess(), seconds - beat.elapsed
         if seconds <= 0:
             break
     return report
@@ -36,33 +38,37 @@ def judge(beats: list[Beat], seconds: float = 40.0, meter: StallMeter | None = N
 @pytest.mark.parametrize(
     ("beat", "cause"),
     [
-        (Beat(0.4, 0.15), "paused"),
-        (Beat(0.28, 0.03, used=0.07), "paused"),
-        (Beat(1.0, 0.75, used=0.05, queued=0.9), "starved"),
-        (Beat(0.27, 0.02, used=0.03, queued=0.24), "starved"),
-        (Beat(0.29, 0.04, used=0.06, throttled=0.22), "throttled"),
+        (TimerSample(0.4, 0.15), "paused"),
+        (TimerSample(0.28, 0.03, used=0.07), "paused"),
+        (TimerSample(1.0, 0.75, used=0.05, queued=0.9), "starved"),
+        (TimerSample(0.27, 0.02, used=0.03, queued=0.24), "starved"),
+        (TimerSample(0.29, 0.04, used=0.06, throttled=0.22), "throttled"),
     ],
 )
-def test_stalling_process_reports_the_cause_until_it_recovers(beat: Beat, cause: str) -> None:
+def test_stalling_process_reports_the_cause_until_it_recovers(
+    beat: TimerSample, cause: str
+) -> None:
     meter = StallMeter()
     report = judge([beat], meter=meter)
     assert (report.is_slow, report.stalls) == (True, cause)
-    assert judge([Beat(0.25, 0.0)], 30.0, meter) == SpeedReport()
+    assert judge([TimerSample(0.25, 0.0)], 30.0, meter) == SpeedReport()
 
 
 @pytest.mark.parametrize(
     "beats",
     [
-        [Beat(0.45, 0.2, used=0.45)],  # Its turns are long.
-        [Beat(0.28, 0.03, used=0.09, queued=0.19)],  # Three busy processes share a processor.
-        [Beat(3600.0, 3599.75), *[Beat(0.25, 0.0)] * 200],  # The machine has slept.
+        [TimerSample(0.45, 0.2, used=0.45)],  # Its turns are long.
+        [
+            TimerSample(0.28, 0.03, used=0.09, queued=0.19)
+        ],  # Three busy processes share a processor.
+        [TimerSample(3600.0, 3599.75), *[TimerSample(0.25, 0.0)] * 200],  # The machine has slept.
     ],
 )
-def test_a_busy_process_and_one_long_pause_are_not_slow(beats: list[Beat]) -> None:
+def test_a_busy_process_and_one_long_pause_are_not_slow(beats: list[TimerSample]) -> None:
     meter = StallMeter()
     for beat in beats * (200 // len(beats) or 1):
         meter.add(beat)
-        assert not meter.judge().is_slow
+        assert not meter.assess().is_slow
 
 
 def test_cpu_times_of_a_limited_cgroup_are_read(tmp_path: Path) -> None:
@@ -76,13 +82,13 @@ def test_a_disk_is_slow_if_most_syncs_are_and_a_burst_does_not_decide() -> None:
     for number in range(40):
         syncs.measure(lambda: clock.advance(3.0 if number % 3 else rng.uniform(0.001, 0.01)))  # noqa: B023
         clock.advance(2)
-    assert (syncs.usual_s or 1) < 0.01
+    assert (syncs.typical_latency_s or 1) < 0.01
     for _ in range(12):
         syncs.measure(lambda: clock.advance(0.3))
         clock.advance(2)
-    assert (syncs.usual_s, syncs.is_doubtful) == (pytest.approx(0.3), True)
+    assert (syncs.typical_latency_s, syncs.is_suspected_slow) == (pytest.approx(0.3), True)
     clock.advance(60)
-    assert (syncs.usual_s, syncs.is_doubtful) == (None, False)
+    assert (syncs.typical_latency_s, syncs.is_suspected_slow) == (None, False)
     cases = (0.3, []), (0.1, [0.002]), (0.1, [0.03]), (0.1, []), (0.03, [0.001])
     assert [is_sync_slow(*case) for case in cases] == [True, True, False, False, False]
 
@@ -101,7 +107,7 @@ def test_all_nodes_agree_about_a_slow_node() -> None:
 def test_missed_responses_are_blamed_on_the_process_that_stalls(sign: dict[str, Any]) -> None:
     assert told(neighbour(speed=STARVING)) == []
     assert told(neighbour(speed=STARVING, **sign)) == [("processors_starved", "n2")]
-    others = tuple(attrs.evolve(other, **sign) for other in WELL.neighbours)
+    others = tuple(attrs.evolve(other, **sign) for other in WELL.peers)
     assert told(found(speed=STARVING, neighbours=others)) == [("processors_starved", "n1")]
     assert "firewall" in repr(neighbour(**sign))
 
@@ -109,7 +115,7 @@ def test_missed_responses_are_blamed_on_the_process_that_stalls(sign: dict[str, 
 def test_a_starved_node_that_cannot_join_or_reach_a_quorum_blames_no_firewall() -> None:
     joining = found(speed=STARVING, joined=False, unreached_by=("n2",))
     assert told(joining) == [("processors_starved", "n1"), ("not_joined", "n1")]
-    others = tuple(attrs.evolve(other, tcp_blocked=True) for other in WELL.neighbours)
+    others = tuple(attrs.evolve(other, tcp_blocked=True) for other in WELL.peers)
     alone = found(speed=STARVING, neighbours=others, alive=1, silent=("n2", "n3"))
     assert told(alone) == [("quorum_lost", "n1"), ("processors_starved", "n1")]
 
@@ -121,7 +127,7 @@ def test_a_member_that_takes_connections_has_no_closed_port() -> None:
 def test_slow_member_is_reported_down_when_dead_but_not_when_paused() -> None:
     short = {"silent": ("n2",), "partitions": Partitions(10, 54)}
     for away_s, first in ((3.0, "node_slow"), (30.0, "node_away")):
-        gone = Neighbour(name="n2", liveness="dead", away_s=away_s, speed=PAUSED)
+        gone = PeerSnapshot(name="n2", liveness="dead", downtime_s=away_s, speed=PAUSED)
         codes = {code for code, _ in told(found(neighbours=(gone,), **short))}
         assert codes == {first, "copies_missing"}
 
@@ -131,6 +137,6 @@ def test_slow_member_is_reported_down_when_dead_but_not_when_paused() -> None:
     [((0.4, 0.002), ["n2"]), ((0.4, 0.5), ["n1"]), ((0.3, 0.2), []), ((0.1, 0.001), [])],
 )
 def test_a_slow_network_names_the_node_behind_it(trips: tuple[float, ...], slow: list[str]) -> None:
-    pairs = zip(WELL.neighbours, trips, strict=True)
+    pairs = zip(WELL.peers, trips, strict=True)
     others = tuple(attrs.evolve(other, round_trip_s=seconds) for other, seconds in pairs)
     assert [about for _, about in told(found(neighbours=others))] == slow

@@ -9,12 +9,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock, deferLater
 
 from dynamo.errors import NotReady
-from dynamo.ops.problems.examiner import LOOK_S
+from dynamo.ops.problems.examiner import CHECK_INTERVAL_S
 from dynamo.ops.problems.rules.task_rules import STALLED_S
 from dynamo.ops.problems.stall_watch import StallWatch
 from tests.support.tasks import ScriptedTask, make_runner
 
-LATE_S = STALLED_S + 2 * LOOK_S
+LATE_S = STALLED_S + 2 * CHECK_INTERVAL_S
 
 
 class WatchedTask:
@@ -27,10 +27,10 @@ class WatchedTask:
         self.watch = StallWatch(self.runner)
 
     def stalled_after(self, seconds: float, codes: Collection[str] = ()) -> dict[str, str]:
-        for _ in range(int(seconds / LOOK_S)):
-            self.clock.advance(LOOK_S)
-            self.watch.look(codes)
-        return self.watch.stalled()
+        for _ in range(int(seconds / CHECK_INTERVAL_S)):
+            self.clock.advance(CHECK_INTERVAL_S)
+            self.watch.poll(codes)
+        return self.watch.stalled_tasks()
 
 
 async def rest() -> bool:
@@ -52,7 +52,7 @@ def test_a_task_that_fails_hangs_or_handles_its_errors_is_stalled() -> None:
         (WatchedTask(rest, why_failing=lambda: "No room."), "No room."),
     ):
         assert task.stalled_after(STALLED_S) == {}
-        assert task.stalled_after(2 * LOOK_S) == {"work": why}
+        assert task.stalled_after(2 * CHECK_INTERVAL_S) == {"work": why}
 
 
 def test_a_stall_ends_with_a_successful_step() -> None:
@@ -61,13 +61,13 @@ def test_a_stall_ends_with_a_successful_step() -> None:
     assert task.stalled_after(LATE_S)
     steps.append(rest)
     task.runner.hurry("work")
-    assert task.stalled_after(LOOK_S) == {}
+    assert task.stalled_after(CHECK_INTERVAL_S) == {}
 
 
 def test_an_idle_or_paused_task_is_not_stalled() -> None:
     assert WatchedTask(rest).stalled_after(LATE_S) == {}
     task = WatchedTask(fail)
-    task.stalled_after(LOOK_S)
+    task.stalled_after(CHECK_INTERVAL_S)
     task.runner.pause("work")
     assert task.stalled_after(LATE_S) == {}
 
@@ -94,13 +94,13 @@ def test_a_long_throttled_step_is_not_stalled() -> None:
 
 def test_a_pause_of_the_process_is_no_stall() -> None:
     task = WatchedTask(hang)
-    task.stalled_after(LOOK_S)
+    task.stalled_after(CHECK_INTERVAL_S)
     task.clock.advance(3600)
-    assert task.stalled_after(LOOK_S) == {}
+    assert task.stalled_after(CHECK_INTERVAL_S) == {}
 
 
 def test_a_stall_counts_only_once_its_reported_cause_has_ended() -> None:
     task = WatchedTask(fail)
     assert task.stalled_after(LATE_S, {"node_away"}) == {}
     assert task.stalled_after(STALLED_S, {"hints_stay", "clock_off"}) == {}
-    assert task.stalled_after(2 * LOOK_S, {"hints_stay"}) == {"work": "It burns."}
+    assert task.stalled_after(2 * CHECK_INTERVAL_S, {"hints_stay"}) == {"work": "It burns."}

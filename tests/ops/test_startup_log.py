@@ -10,7 +10,7 @@ from twisted.logger import LogLevel
 
 from dynamo.config import Config, build
 from dynamo.config.yaml_file import load
-from dynamo.ops.startup_log import greet, warnings
+from dynamo.ops.startup_log import log_startup, security_warnings
 from tests.support.logs import hearing
 
 STRONG = "wJalrXUtnFEMI7MDENGbPxRfiCYEXAMPLEKEY1234567"
@@ -46,7 +46,7 @@ def test_a_node_warns_if_other_machines_can_reach_it_and_it_has_no_good_secret(
 ) -> None:
     events: list[Any] = []
     with hearing(events.append):
-        greet(exposed(host, secret), asks_for_keys=False)
+        log_startup(exposed(host, secret), requires_keys=False)
     assert any(event["log_level"] is LogLevel.warn for event in events) is warned
 
 
@@ -54,8 +54,8 @@ def test_a_node_warns_if_other_machines_can_reach_it_and_it_has_no_good_secret(
 def test_a_node_warns_if_other_machines_need_no_key(port: str) -> None:
     listen = {"api": "127.0.0.1:8001", "cluster": "127.0.0.1:7001", port: "192.0.2.1:8080"}
     config = build({"listen": listen})
-    assert list(warnings(config, asks_for_keys=True)) == []
-    (warning,) = warnings(config, asks_for_keys=False)
+    assert list(security_warnings(config, requires_keys=True)) == []
+    (warning,) = security_warnings(config, requires_keys=False)
     assert "anybody who reaches 192.0.2.1:8080 can read" in warning
 
 
@@ -69,11 +69,11 @@ def test_a_node_warns_of_a_secret_that_every_user_can_read(tmp_path: Path) -> No
     config = load(conf, host_name="n1")
     conf.chmod(0o644)  # It has no secret itself.
     secret.chmod(0o644)
-    assert [f"chmod 600 {secret}" in text for text in warnings(config, asks_for_keys=False)] == [
-        True
-    ]
+    assert [
+        f"chmod 600 {secret}" in text for text in security_warnings(config, requires_keys=False)
+    ] == [True]
     secret.chmod(0o640)
-    assert list(warnings(config, asks_for_keys=False)) == []
+    assert list(security_warnings(config, requires_keys=False)) == []
     conf.write_text(conf.read_text().replace("secret_file: secret", f"secret: {STRONG}"))
-    (warning,) = warnings(load(conf, host_name="n1"), asks_for_keys=False)
+    (warning,) = security_warnings(load(conf, host_name="n1"), requires_keys=False)
     assert f"chmod 600 {conf}" in warning

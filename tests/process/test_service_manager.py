@@ -10,7 +10,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from dynamo.ops.problems.rules.snapshot import Problem
-from dynamo.process.service_manager import LOOK_S, ServiceManager
+from dynamo.process.service_manager import UNREADY_POLL_S, ServiceManager
 
 WAITS = Problem("not_joined", "warn", "n1", "It asks the seeds.", "", stops=True)
 
@@ -33,10 +33,10 @@ def test_it_reports_the_start_immediately_and_then_what_the_node_waits_for(
     manager = ServiceManager(address, why.pop, clock)
     manager.start()
     assert found.recv(999) == b"READY=1\nSTATUS=It asks the seeds."
-    clock.advance(LOOK_S)
+    clock.advance(UNREADY_POLL_S)
     with pytest.raises(BlockingIOError):
         found.recv(999)
-    clock.advance(LOOK_S)
+    clock.advance(UNREADY_POLL_S)
     assert found.recv(999) == b"STATUS=Serving clients."
     manager.stop()
     assert clock.getDelayedCalls() == []
@@ -48,6 +48,6 @@ def test_a_node_works_without_a_service_manager(address: str) -> None:
     clock = Clock()
     manager = ServiceManager(address, lambda: WAITS, clock)
     manager.start()
-    clock.advance(LOOK_S)
+    clock.advance(UNREADY_POLL_S)
     manager.stop()
     assert clock.getDelayedCalls() == []

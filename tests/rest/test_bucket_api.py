@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
+from dynamo.kernel.coordinator.buckets.bucket_totals import CACHE_S
 from tests.support.s3 import API_PORT, S3Cluster
 
 VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
@@ -26,7 +26,7 @@ def versioned():
     for key, body in (("plan", b"1"), ("plan", b"22"), ("plan", b"333"), ("gone", b"x")):
         s3.put(key, body, "docs")
     s3.ask("DELETE", "/docs/gone")
-    s3.cluster.pass_time(FRESH_S)
+    s3.cluster.pass_time(CACHE_S)
     return s3
 
 
@@ -57,7 +57,7 @@ def test_versions_and_deleted_files_do_not_count_as_files(versioned):
     told = ask(versioned, "GET", "buckets/docs")
     assert (told["objects"], told["versions"], told["bytes"], told["exact"]) == (1, 5, 7, True)
     versioned.put("gone", b"back", "docs")
-    versioned.cluster.pass_time(FRESH_S)
+    versioned.cluster.pass_time(CACHE_S)
     assert ask(versioned, "GET", "buckets")["buckets"][0]["objects"] == 2
 
 

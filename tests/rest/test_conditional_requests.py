@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.rest.conditional_requests import evaluate, parse_date
+from dynamo.rest.conditional_requests import evaluate_preconditions, parse_date
 
 ETAG = '"a"'
 AT = 1_700_000_000
@@ -56,7 +56,7 @@ AFTER = "Tue, 14 Nov 2023 22:13:21 GMT"
 def test_conditions_are_evaluated_as_the_rfc_says(
     conditions: dict[str, str], expected: str
 ) -> None:
-    assert evaluate(ETAG, AT, **conditions) == expected
+    assert evaluate_preconditions(ETAG, AT, **conditions) == expected
 
 
 @pytest.mark.parametrize(
@@ -79,5 +79,9 @@ def test_a_malformed_date_is_ignored(text: str, expected: int | None) -> None:
 @given(st.text(max_size=40), st.text(max_size=40))
 def test_no_header_value_raises_an_error(one: str, other: str) -> None:
     for name in ("if_match", "if_none_match", "if_modified_since", "if_unmodified_since"):
-        assert evaluate(ETAG, AT, **{name: one}) in ("serve", "not_modified", "failed")
+        assert evaluate_preconditions(ETAG, AT, **{name: one}) in (
+            "serve",
+            "not_modified",
+            "failed",
+        )
     assert parse_date(other + " GMT") is None or isinstance(parse_date(other + " GMT"), int)

@@ -11,12 +11,12 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest
 from dynamo.http.request_body import BufferedBody
-from dynamo.rest.digests import CheckedBody, Claim
+from dynamo.rest.digests import CheckedBody, DigestClaim
 from dynamo.runtime.worker_threads import LARGE_BYTES
 from tests.support.s3 import BUCKET, S3Cluster
 
 
-def refusal(claim: Claim, found: bytes) -> BadRequest:
+def refusal(claim: DigestClaim, found: bytes) -> BadRequest:
     return BadRequest("digest_mismatch", claim.algorithm)
 
 
@@ -33,7 +33,7 @@ def test_the_end_of_a_body_waits_for_the_thread_that_hashes_it(size: int, is_rig
         while len(await body.read(2 * LARGE_BYTES)) == 2 * LARGE_BYTES:
             pass
 
-    claim = Claim("sha256", hashlib.sha256(data if is_right else b"").digest(), refusal)
+    claim = DigestClaim("sha256", hashlib.sha256(data if is_right else b"").digest(), refusal)
     body = CheckedBody(BufferedBody(data), [claim], in_thread=in_thread)
     Deferred.fromCoroutine(read(body)).addBoth(ended.append)
     while jobs:

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.rest.ranges import RangeNotSatisfiable, applies, parse_range
+from dynamo.rest.ranges import RangeNotSatisfiable, matches_if_range, parse_range
 
 HUGE = "9" * 40
 
@@ -114,4 +114,4 @@ def test_random_range_headers_do_no_harm(header: str, size: int) -> None:
     ],
 )
 def test_if_range_needs_a_strong_match(if_range: str | None, expected: bool) -> None:
-    assert applies(if_range, '"a"') is expected
+    assert matches_if_range(if_range, '"a"') is expected

@@ -16,7 +16,7 @@ from dynamo.log import LogFile, LogOutput
 @pytest.fixture(autouse=True)
 def _forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
     """Forget the faults of earlier tests."""
-    monkeypatch.setattr(log, "_fault", "")
+    monkeypatch.setattr(log, "_last_error", "")
 
 
 @pytest.fixture

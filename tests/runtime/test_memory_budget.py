@@ -12,9 +12,9 @@ from twisted.internet.task import Clock
 
 from dynamo.errors import Overloaded
 from dynamo.runtime.memory_budget import (
+    EVICT_SLOW_AFTER_S,
     FREE_EVERY_S,
-    HARSH_S,
-    LENT_S,
+    RECLAIM_GRACE_S,
     MemoryBudget,
     MemoryLease,
     ReservedBudget,
@@ -59,7 +59,7 @@ def test_a_small_request_does_not_overtake_a_large_one() -> None:
 
 def test_a_stream_that_waits_too_long_is_rejected() -> None:
     clock = Clock()
-    budget = MemoryBudget(clock, 100, patience_s=10.0)
+    budget = MemoryBudget(clock, 100, timeout_s=10.0)
     _, [first] = start(budget, 75)
     _, second = start(budget, 10)
     clock.pump([1.0] * 9)
@@ -95,10 +95,10 @@ def test_memory_reclaimers_run_until_enough_is_free() -> None:
     clock = Clock()
     budget = MemoryBudget(clock, 100)
     asked: list[tuple[int, bool]] = []
-    budget.add_reliever(lambda *what: asked.append(what))
+    budget.add_reclaimer(lambda *what: asked.append(what))
     _, [room] = start(budget, 75)
     start(budget, 10)
-    clock.pump([0.0, FREE_EVERY_S, HARSH_S])
+    clock.pump([0.0, FREE_EVERY_S, EVICT_SLOW_AFTER_S])
     assert asked == [(10, False), (10, False), (10, True)]
     room.free()
     clock.pump([FREE_EVERY_S] * 4)
@@ -111,12 +111,12 @@ def test_lent_memory_is_taken_back_before_clients_are_disconnected() -> None:
     clock = Clock()
     budget = MemoryBudget(clock, 100)
     asked: list[int] = []
-    budget.add_reliever(lambda size, harsh: asked.append(size))
+    budget.add_reclaimer(lambda size, harsh: asked.append(size))
     rooms = [budget.try_take(25) for _ in range(3)]
     drops = [room.free for room in rooms if room is not None]
     for drop in drops[1:]:
         budget.lend(drop)
-    clock.advance(LENT_S)
+    clock.advance(RECLAIM_GRACE_S)
     budget.lend(drops[0])
     _, seen = start(budget, 20)
     clock.advance(0)
@@ -125,7 +125,7 @@ def test_lent_memory_is_taken_back_before_clients_are_disconnected() -> None:
     _, seen = start(budget, 20)
     clock.advance(0)
     assert (seen, asked) == ([], [15])
-    clock.advance(LENT_S)
+    clock.advance(RECLAIM_GRACE_S)
     assert len(seen) == 1
 
 
@@ -147,7 +147,7 @@ def test_a_long_queue_does_not_make_it_slow_to_take_back_lent_memory() -> None:
     for room in rooms:
         assert room is not None
         budget.lend(room.free)
-    clock.advance(LENT_S)
+    clock.advance(RECLAIM_GRACE_S)
     Size.additions = 0
     for _ in range(100):
         start(budget, Size(500))
@@ -161,7 +161,7 @@ def test_bytes_that_have_arrived_are_counted_without_waiting() -> None:
     clock = Clock()
     budget = MemoryBudget(clock, 100)
     asked: list[int] = []
-    budget.add_reliever(lambda size, harsh: asked.append(size))
+    budget.add_reclaimer(lambda size, harsh: asked.append(size))
     budget.add(100)
     assert not budget.is_full
     room = budget.hold(20)
@@ -186,7 +186,7 @@ def test_bytes_that_have_arrived_are_counted_without_waiting() -> None:
 )
 def test_all_memory_is_eventually_released(steps: list[tuple[str, int]]) -> None:
     clock = Clock()
-    budget = MemoryBudget(clock, 100, patience_s=10.0)
+    budget = MemoryBudget(clock, 100, timeout_s=10.0)
     asked: list[tuple[Deferred[MemoryLease], list[Any]]] = []
     held: list[MemoryLease] = []
     for step, number in steps:

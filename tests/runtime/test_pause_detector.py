@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 
-from dynamo.runtime.pause_detector import BEAT_S, PAUSE_S, PauseDetector
+from dynamo.runtime.pause_detector import HEARTBEAT_S, PAUSE_S, PauseDetector
 from tests.support.http import Client
 from tests.support.rest import RestCluster
 
@@ -19,8 +19,8 @@ def test_new_request_is_at_most_two_heartbeats_old_without_a_pause() -> None:
     clock = Clock()
     pauses = PauseDetector(clock)
     pauses.start()
-    clock.pump([BEAT_S] * 50)
-    assert 0 < clock.seconds() - pauses.oldest_arrival() <= 2 * BEAT_S
+    clock.pump([HEARTBEAT_S] * 50)
+    assert 0 < clock.seconds() - pauses.oldest_arrival() <= 2 * HEARTBEAT_S
     pauses.stop()
     assert clock.getDelayedCalls() == []
 
@@ -30,12 +30,12 @@ def test_request_found_after_a_pause_may_be_as_old_as_the_pause() -> None:
     clock = Clock()
     pauses = PauseDetector(clock)
     pauses.start()
-    clock.pump([BEAT_S] * 3)
+    clock.pump([HEARTBEAT_S] * 3)
     clock.rightNow += 60
     assert clock.seconds() - pauses.oldest_arrival() >= 60
     clock.advance(0)
     assert clock.seconds() - pauses.oldest_arrival() >= 60
-    clock.pump([BEAT_S] * 2)
+    clock.pump([HEARTBEAT_S] * 2)
     assert clock.seconds() - pauses.oldest_arrival() < 1
 
 
@@ -46,7 +46,7 @@ def test_a_pause_is_noticed_by_the_next_request_or_timer(timer_first: bool) -> N
     pauses = PauseDetector(clock)
     pauses.watch(lambda is_long: noticed.append((clock.seconds(), is_long)))
     pauses.start()
-    clock.pump([BEAT_S] * 50)
+    clock.pump([HEARTBEAT_S] * 50)
     assert pauses.since_pause() == float("inf")
     for seconds, is_long in [(1.5 * PAUSE_S, False), (3 * PAUSE_S, True)]:
         clock.rightNow += seconds
@@ -54,8 +54,8 @@ def test_a_pause_is_noticed_by_the_next_request_or_timer(timer_first: bool) -> N
             clock.advance(0)
         assert pauses.since_pause() == 0
         woke = clock.seconds()
-        clock.pump([BEAT_S] * 20)
-        assert pauses.since_pause() == pytest.approx(20 * BEAT_S)
+        clock.pump([HEARTBEAT_S] * 20)
+        assert pauses.since_pause() == pytest.approx(20 * HEARTBEAT_S)
         assert noticed.pop() == (woke, is_long)
     assert noticed == []
     pauses.stop()

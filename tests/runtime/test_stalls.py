@@ -32,7 +32,7 @@ class Timed:
     @timed
     def work(self, seconds: float, name: str = "") -> None:
         if name:
-            stalls.running(name)
+            stalls.rename_current_call(name)
         self.now += seconds
 
     @timed
@@ -64,7 +64,7 @@ def test_long_reactor_iteration_is_counted_and_logged_by_name(
 
 def test_reactor_iteration_counts_once_however_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     process = Timed(monkeypatch)
-    stalls.running("outside of any turn")
+    stalls.rename_current_call("outside of any turn")
     with pytest.raises(ValueError, match="failed"):
         process.work_twice_and_fail()
     process.work(0.05)

@@ -13,7 +13,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from dynamo.errors import NotReady
-from dynamo.runtime.worker_threads import WorkerThreads, run_here
+from dynamo.runtime.worker_threads import WorkerThreads, run_inline
 
 PATIENCE_S = 120
 
@@ -155,6 +155,6 @@ def test_the_thread_starts_with_the_first_call(reactor: QueueReactor) -> None:
 
 def test_run_here_returns_results_and_failures_at_once() -> None:
     heard: list[Any] = []
-    run_here(lambda: 1).addCallback(heard.append)
-    run_here(lambda: 1 // 0).addErrback(lambda f: heard.append(f.type))
+    run_inline(lambda: 1).addCallback(heard.append)
+    run_inline(lambda: 1 // 0).addErrback(lambda f: heard.append(f.type))
     assert heard == [1, ZeroDivisionError]

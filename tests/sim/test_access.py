@@ -40,7 +40,7 @@ class KeyCluster:
         self.world = start_world(seed, 4, seconds=15, **settings)
         self._client = HttpClient(Reactor(self.world.client_machine("client", 1)))
         make_bucket(self.world)
-        keys, now = keys_of(self.world, "n1"), self.world.hosts["n1"].wall()
+        keys, now = keys_of(self.world, "n1"), self.world.hosts["n1"].wall_clock()
         self.key_id = keys.table.first_key
         self._secret = keys.secret_of(self.key_id, now)
 
@@ -50,11 +50,11 @@ class KeyCluster:
         The link was made by the clock of n1. It has `ended` so many seconds ago.
         """
         host, got = self.world.hosts[name], list[Response]()
-        made = self.world.hosts["n1"].wall() - ended - LINK_S * bool(ended)
+        made = self.world.hosts["n1"].wall_clock() - ended - LINK_S * bool(ended)
         query = presign_query(b"GET", PATH, b"localhost", self.key_id, self._secret, made, LINK_S)
         request = request_bytes(b"GET", PATH + b"?" + query, [])
         place = (host.machine.ip, API_PORT)
-        self._client.ask(place, request, seconds=15).addCallback(got.append)
+        self._client.send(place, request, timeout_s=15).addCallback(got.append)
         self.world.schedule.run_while(lambda: not got, self.world.schedule.now + 30)
         return got[0].status
 
@@ -142,7 +142,7 @@ def test_a_paused_node_never_serves_a_revoked_key_however_long_it_catches_up(
 def test_skewed_node_validates_presigned_urls_and_keys_like_its_peers() -> None:
     cluster = KeyCluster(5)
     for step in (5 * HOUR_S, -10 * HOUR_S):  # The clock is first ahead, and then behind.
-        cluster.world.hosts["n4"].wall.jump(step)
+        cluster.world.hosts["n4"].wall_clock.jump(step)
         cluster.world.run_for(RECOMPUTE_S)
         assert (cluster.ask("n4"), cluster.ask("n4", ended=HOUR_S)) == (SERVED, REFUSED)
 
@@ -163,7 +163,7 @@ def test_a_cluster_is_given_a_secret_and_then_another_one_without_downtime() -> 
         for name in names:
             one, other = (each for each in names if each != name)
             world._settings["cluster"]["secret"] = secret
-            world.reweigh(name, 1.0)
+            world.set_weight(name, 1.0)
             cluster.stop(name)
             for at, then in ((one, other), (other, one)):
                 found = cluster.get("k", at=at)
@@ -177,7 +177,7 @@ def test_a_cluster_is_given_a_secret_and_then_another_one_without_downtime() -> 
                 assert keys_of(world, each).secret_of(key.id, 0.0) == key.secret
             views = [world.node(each).view for each in names]
             assert all(view.is_healthy(each) for view in views for each in names)
-    for sealing in keys_of(world, "n1").sealing._stored.values():
+    for sealing in keys_of(world, "n1").sealing._wrapped_keys.values():
         assert unwrap(sealing, [NEW]) is None
         found_key = unwrap(sealing, [NEWER])
         assert found_key is not None

@@ -23,7 +23,9 @@ def crashes_in_turn(seed: int, size: int = 3) -> Plan:
         if at + seconds < SECONDS:
             faults.append(rounded_fault(at, kind, [name], seconds))
         at += seconds + rng.uniform(0.02, 0.4)
-    operations = workload.draw(rng, names=names, clients=3, seconds=SECONDS, rate=15, members=0)
+    operations = workload.draw_workload(
+        rng, names=names, clients=3, seconds=SECONDS, rate=15, members=0
+    )
     return Plan(
         seed=seed,
         size=size,
@@ -35,7 +37,7 @@ def crashes_in_turn(seed: int, size: int = 3) -> Plan:
 
 
 def violations(plan: Plan) -> list[str]:
-    return [violation.text for violation in running.run(plan).tally.violations]
+    return [violation.message for violation in running.run(plan).tally.violations]
 
 
 @pytest.mark.long

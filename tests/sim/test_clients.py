@@ -7,9 +7,9 @@ from typing import Any
 import attrs
 import pytest
 
-from dynamo.sim.clients.clients import Clients
+from dynamo.sim.clients.clients import WorkloadRunner
 from dynamo.sim.clients.http_client import Response
-from dynamo.sim.clients.operations import outcome_of
+from dynamo.sim.clients.operations import classify_outcome
 from dynamo.sim.world.history import History
 from dynamo.sim.world.plan import Operation, Plan
 from tests.support.simulated import start_world
@@ -21,12 +21,12 @@ def run(*operations: Operation) -> History:
     """Return what the only client did while n1, one of three nodes, was paused."""
     world, history = start_world(3, 3, seconds=8.0, log={"level": "critical"}), History()
     story = Plan(seed=3, size=3, clients=1, seconds=9.0, operations=operations, faults=())
-    clients = Clients(world, story, history)
-    clients.prepare()
+    clients = WorkloadRunner(world, story, history)
+    clients.create_buckets()
     world.hosts["n1"].machine.pause()
-    clients.begin()
+    clients.schedule_operations()
     world.run_for(20.0)
-    assert clients.idle()
+    assert clients.is_idle()
     return history
 
 
@@ -37,31 +37,31 @@ def put(number: int, **more: Any) -> Operation:
 
 def test_a_client_gives_up_and_sends_the_same_request_to_another_node() -> None:
     history = run(put(1, patience=0.5, again="n2"), put(2, patience=0.5), put(3, entry="n2"))
-    outcomes = [(write.outcome, write.again) for write in history.writes.values()]
+    outcomes = [(write.outcome, write.was_retried) for write in history.writes.values()]
     assert outcomes == [("acked", True), ("unknown", False), ("acked", False)]
-    farewell = history.writes["w2"].farewell
+    farewell = history.writes["w2"].disconnect
     assert farewell is not None
-    assert 0.0 < farewell.at - history.writes["w2"].ended < 1.0
+    assert 0.0 < farewell.arrived_at - history.writes["w2"].ended_at < 1.0
 
 
 def test_an_operation_can_wait_for_the_end_of_another() -> None:
     history = run(put(1, patience=1.5), put(2, entry="n2", after=1), put(3, entry="n3", after=2))
     first, second, third = history.writes.values()
-    assert first.ended - first.begun == pytest.approx(1.5)
-    assert first.ended <= second.begun < second.ended <= third.begun
+    assert first.ended_at - first.started_at == pytest.approx(1.5)
+    assert first.ended_at <= second.started_at < second.ended_at <= third.started_at
 
 
 def test_if_a_repeated_request_is_rejected_its_outcome_is_unknown() -> None:
     """The first request may have been executed."""
     answer = Response(409, {}, b"")
-    assert outcome_of(answer) == "refused"
-    assert outcome_of(attrs.evolve(answer, again=True)) == "unknown"
+    assert classify_outcome(answer) == "refused"
+    assert classify_outcome(attrs.evolve(answer, again=True)) == "unknown"
 
 
 def test_a_client_may_leave_the_first_connection_open_when_it_repeats_a_request() -> None:
     """The node that was paused then has the request and somebody who waits for the answer."""
     history = run(put(2, patience=0.5, again="n2"), put(3, entry="n2", after=2))
     first = history.writes["w2"]
-    assert (first.outcome, first.again) == ("acked", True)
-    assert first.farewell is not None
-    assert first.farewell.last == float("inf")
+    assert (first.outcome, first.was_retried) == ("acked", True)
+    assert first.disconnect is not None
+    assert first.disconnect.last_arrived_at == float("inf")

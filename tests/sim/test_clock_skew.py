@@ -41,7 +41,7 @@ def test_an_attempt_from_a_clock_that_is_far_ahead_replaces_no_newer_write(
     then written the file anew."""
     world = start_world(1, 3, cluster={"partitions": 8})
     make_bucket(world, conflicts="latest")
-    world.hosts["n3"].wall.jump(HOUR_S)
+    world.hosts["n3"].wall_clock.jump(HOUR_S)
     if restarts:
         world.kill("n3")
         world.start("n3")

@@ -22,7 +22,7 @@ from dynamo.sim.faults.faults import KINDS
 from dynamo.sim.oracle.invariants import INVARIANTS
 from dynamo.sim.outcome import Outcome
 from dynamo.sim.report import Report
-from dynamo.sim.seed_workers import Crash, over_seeds
+from dynamo.sim.seed_workers import Crash, map_seeds
 from dynamo.sim.shrink import from_json, to_json
 from dynamo.sim.world.plan import Plan
 from dynamo.sim.world.tally import Tally
@@ -115,7 +115,7 @@ def test_wrong_arguments_are_explained_in_one_line(
     arguments: Sequence[str], says: str, capsys: Any, monkeypatch: Any
 ) -> None:
     monkeypatch.chdir(ROOT)
-    monkeypatch.setattr(command, "silence", lambda: None)
+    monkeypatch.setattr(command, "silence_logs", lambda: None)
     with pytest.raises(SystemExit) as ended:
         command.main(arguments)
     assert ended.value.code == 2
@@ -130,9 +130,9 @@ def test_wrong_arguments_are_explained_in_one_line(
 def outcome(seed: int, *, broken: bool = False, faults: Sequence[str] = ()) -> Outcome:
     tally = Tally()
     for name in INVARIANTS:
-        tally.held(name, 2)
+        tally.record_pass(name, 2)
     if broken:
-        tally.broken("I1", 12.5, "w7 of plain/k is nowhere")
+        tally.record_violation("I1", 12.5, "w7 of plain/k is nowhere")
     return Outcome(
         seed=seed,
         size=5,
@@ -141,9 +141,9 @@ def outcome(seed: int, *, broken: bool = False, faults: Sequence[str] = ()) -> O
         faults=Counter(faults),
         tally=tally,
         excused=Counter({"sent twice": 1}),
-        settled_after=1.0,
+        settle_time_s=1.0,
         digest="",
-        cpu=1.0,
+        cpu_s=1.0,
     )
 
 
@@ -154,7 +154,7 @@ def test_a_report_names_each_failing_seed_with_the_command_that_repeats_it() -> 
     report = Report()
     for seed in (9, 7):
         report.add(outcome(seed, broken=seed == 9, faults=["kill", "loss"]))
-    lines = list(report.lines(3.0))
+    lines = list(report.format_lines(3.0))
     assert "I1 exercised=5 violated=1" in lines
     assert "I2 exercised=4 violated=0" in lines
     assert "fault kill injected=2" in lines
@@ -165,31 +165,31 @@ def test_a_report_names_each_failing_seed_with_the_command_that_repeats_it() -> 
     assert "2 seeds, 1.00 simulated hours (5.0 of nodes), 20 requests, 3.0 s real" in "\n".join(
         lines
     )
-    assert report.failed
+    assert report.has_failures
 
 
 def test_a_fault_that_never_occurred_is_a_failure_from_100_seeds_on() -> None:
     report = Report()
     for seed in range(99):
         report.add(outcome(seed, faults=ALL_FAULTS[1:]))
-    assert not report.untested
+    assert not report.has_coverage_gaps
     report.add(outcome(99))
-    assert report.untested
-    assert list(report.lines(1.0))[-1] == f"never tested: fault {ALL_FAULTS[0]}"
+    assert report.has_coverage_gaps
+    assert list(report.format_lines(1.0))[-1] == f"never tested: fault {ALL_FAULTS[0]}"
     report.add(outcome(100, faults=ALL_FAULTS))
-    assert not report.untested
-    assert not report.failed
+    assert not report.has_coverage_gaps
+    assert not report.has_failures
 
 
 # Worker processes.
 
 
 def test_a_worker_that_fails_dies_or_hangs_is_reported_with_its_seed() -> None:
-    results = list(over_seeds((1, 2, 3, 4, 6, 7), 2, square, list))
-    results += over_seeds((5, 5), 1, square, list, limit=0.5)
+    results = list(map_seeds((1, 2, 3, 4, 6, 7), 2, square, list))
+    results += map_seeds((5, 5), 1, square, list, timeout_s=0.5)
     assert len(results) == 8
     assert sorted(r for r in results if not isinstance(r, Crash)) == [1, 4, 36, 49]
-    crashes = {r.seed: r.text for r in results if isinstance(r, Crash)}
+    crashes = {r.seed: r.message for r in results if isinstance(r, Crash)}
     assert "ValueError: three" in crashes[3]
     assert crashes[4] == "its process ended with status 9"
     assert crashes[5] == "timed out after 0.5 real seconds"
@@ -197,8 +197,8 @@ def test_a_worker_that_fails_dies_or_hangs_is_reported_with_its_seed() -> None:
     for crash in results:
         if isinstance(crash, Crash):
             report.add(crash)
-    assert report.failed
-    assert seed_workers.SEED_S > 60
+    assert report.has_failures
+    assert seed_workers.SEED_TIMEOUT_S > 60
 
 
 def test_a_failed_seed_is_printed_immediately(monkeypatch: Any, capsys: Any) -> None:
@@ -210,7 +210,7 @@ def test_a_failed_seed_is_printed_immediately(monkeypatch: Any, capsys: Any) -> 
         told.append(capsys.readouterr().err)
 
     told: list[str] = []
-    monkeypatch.setattr(command, "over_seeds", seeds)
+    monkeypatch.setattr(command, "map_seeds", seeds)
     assert command.main(["--seeds", "2", "--start", "7"]) == 1
     assert told == ["seed 8 failed\n"]
 
@@ -270,12 +270,12 @@ def test_shrink_saves_a_smaller_plan_that_still_fails(
         """Run a plan, and report a violation if it stops a node."""
         told = real(plan, **options)
         if any(fault.kind == "stop" for fault in plan.faults):
-            told.tally.broken("I3", 1.0, "a node was asked to stop")
+            told.tally.record_violation("I3", 1.0, "a node was asked to stop")
         return told
 
     monkeypatch.setattr(running, "run", sabotaged)
     monkeypatch.setattr(command, "SHRINK_SECONDS", float("inf"))
-    monkeypatch.setattr(command, "silence", lambda: None)
+    monkeypatch.setattr(command, "silence_logs", lambda: None)
     drawn = (running.plan(seed, size=3, seconds=10.0) for seed in range(1, 99))
     plan = next(plan for plan in drawn if any(fault.kind == "stop" for fault in plan.faults))
     whole, out = tmp_path / "whole.json", tmp_path / "small.json"

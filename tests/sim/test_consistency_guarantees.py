@@ -25,22 +25,26 @@ class Stage(Cluster):
         super().__init__(size, cluster={"partitions": 1}, listen={"s3": S3_PORT})
         self.bucket = "s3" if s3 else "b"
         for host in self.world.hosts.values():
-            host.wall.jump(self.world.hosts["n2"].wall() - host.wall())
+            host.wall_clock.jump(self.world.hosts["n2"].wall_clock() - host.wall_clock())
         if s3:
             made = requests.put_bucket("s3", BucketProperties(conflicts="latest", quorum="strict"))
-            self._ask("n2", made, (200, 201))
+            self._send_request("n2", made, (200, 201))
         if versioning:
             path, json_type = b"/v1/buckets/s3/settings", [(b"Content-Type", b"application/json")]
-            self._ask("n2", request_bytes(b"PUT", path, json_type, b'{"versioning":"on"}'), (200,))
+            self._send_request(
+                "n2", request_bytes(b"PUT", path, json_type, b'{"versioning":"on"}'), (200,)
+            )
         self.run(6)
         self.ranking = self.world.node("n1").view.ring.ranking(0)
 
     def send(self, at, body=None, headers=(), seconds=15.0, ending="close", **options) -> list:
         """Send a PUT, or a GET if there is no body. Return a list that will get the answer."""
         method, got = b"GET" if body is None else b"PUT", []
-        request = requests.on_object(method, self.bucket, KEY, options, list(headers), body or b"")
+        request = requests.object_request(
+            method, self.bucket, KEY, options, list(headers), body or b""
+        )
         place = (self.world.hosts[at].machine.ip, API_PORT)
-        self._client.ask(place, request, seconds=seconds, ending=ending).addCallback(got.append)
+        self._client.send(place, request, timeout_s=seconds, ending=ending).addCallback(got.append)
         return got
 
     def wait(self, got: list):
@@ -113,7 +117,7 @@ def test_two_writes_that_claim_each_others_dots_leave_a_file(error_s: float) -> 
     """Nobody repeats a request. Two owners only answer slowly."""
     s = Stage(5)
     o1, o2, _, f1, f2 = s.ranking
-    s.world.hosts[f1].wall.jump(error_s)
+    s.world.hosts[f1].wall_clock.jump(error_s)
     s.do(f1, b"old")
     s.run(6)
     ip = {name: host.machine.ip for name, host in s.world.hosts.items()}
@@ -135,7 +139,7 @@ def test_a_late_attempt_that_replaces_the_successor_of_its_retry_leaves_a_file(
     s = Stage(5)
     o1, o2, _, f1, f2 = s.ranking
     key = [(b"Idempotency-Key", b"A")]
-    s.world.hosts[o1].wall.jump(error_s)
+    s.world.hosts[o1].wall_clock.jump(error_s)
     s.pause(o1)
     s.cut(f1, f2)
     s.do(o1, b"A", key, seconds=12.0, ending="hold")
@@ -152,7 +156,7 @@ def test_a_late_attempt_that_replaces_the_successor_of_its_retry_leaves_a_file(
 @pytest.mark.parametrize("error_s", [0.0, 0.9])
 def test_file_stays_deleted_when_a_node_returns_with_a_duplicate_version(error_s: float) -> None:
     s = Stage(3)
-    s.world.hosts["n1"].wall.jump(error_s)
+    s.world.hosts["n1"].wall_clock.jump(error_s)
     s.die_in_a_put()
     s.delete(KEY, at="n2")
     s.come_back()
@@ -166,7 +170,7 @@ def test_a_version_that_one_owner_has_stays_deleted() -> None:
     lone = re.search(rb"#([0-9a-f]{24})", b" ".join(s.rows_of_n1))[1].decode()
     place, got = (s.world.hosts["n2"].machine.ip, S3_PORT), []
     request = requests.delete_version("s3", KEY, lone, [])
-    s._client.ask(place, request, seconds=30.0, ending="close").addCallback(got.append)
+    s._client.send(place, request, timeout_s=30.0, ending="close").addCallback(got.append)
     assert s.wait(got).status == 204
     s.come_back()
     s.run(30)
@@ -175,7 +179,7 @@ def test_a_version_that_one_owner_has_stays_deleted() -> None:
 
 def test_the_version_of_a_retry_stays_beside_that_of_a_clock_that_is_ahead() -> None:
     s = Stage(3, s3=True, versioning=True)
-    s.world.hosts["n1"].wall.jump(0.9)
+    s.world.hosts["n1"].wall_clock.jump(0.9)
     s.run(6)
     first = s.store_on_n1_alone(seconds=0.2)
     s.cut("n1")
@@ -194,7 +198,7 @@ def test_first_attempt_wins_over_later_writes_only_within_the_lead_of_its_clock(
     error_s: float, winner: bytes, versioning: bool
 ) -> None:
     s = Stage(3, s3=True, versioning=versioning)
-    s.world.hosts["n1"].wall.jump(error_s)
+    s.world.hosts["n1"].wall_clock.jump(error_s)
     s.run(6)
     s.die_in_a_put()
     assert s.do("n2", b"B").status == 200

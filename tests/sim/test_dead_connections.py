@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.sim.faults.network import Links
+from dynamo.sim.faults.network import LinkFaultInjector
 from dynamo.sim.shell import Cluster
 from dynamo.sim.world.plan import PlannedFault
 
@@ -32,5 +32,5 @@ def test_command_reaches_a_process_that_lost_its_connections() -> None:
     cluster.run(5)
     cluster.ask("/v1/background/handoff/pause", method="POST")
     lost = PlannedFault(at=0, kind="half_open", targets=("n1/2", "n1"), seconds=0)
-    assert Links(cluster.world).begin(0, lost) == ""
+    assert LinkFaultInjector(cluster.world).begin(0, lost) == ""
     assert cluster.ask("/v1/background/handoff/resume", method="POST")["state"] != "paused"

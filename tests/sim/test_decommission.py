@@ -52,7 +52,9 @@ class Leaving:
     def until_out(self, name: str) -> None:
         view = self.cluster.nodes[self.ranking[4]].view
         self.cluster.until(
-            lambda: view.layout.stage == "steady" and not view.layout.knows(name), "it is out", 300
+            lambda: view.layout.stage == "steady" and not view.layout.has_member(name),
+            "it is out",
+            300,
         )
 
     def lost(self) -> list[str]:

@@ -35,7 +35,7 @@ def test_the_scenario_notices_a_wrong_diagnosis(monkeypatch: pytest.MonkeyPatch)
 
 
 def count_readable(cluster: CommandedCluster) -> int:
-    gets = (requests.on_object(b"GET", "docs", key, {}, []) for key in KEYS)
+    gets = (requests.object_request(b"GET", "docs", key, {}, []) for key in KEYS)
     return sum(cluster.request(get).body == b"text" for get in gets)
 
 
@@ -44,7 +44,8 @@ def test_two_of_six_nodes_down_are_one_message_whose_relief_works() -> None:
     assert cluster.request(requests.put_bucket("docs", AS_BY_S3)).status == 201
     for key in KEYS:
         assert (
-            cluster.request(requests.on_object(b"PUT", "docs", key, {}, [], b"text")).status < 300
+            cluster.request(requests.object_request(b"PUT", "docs", key, {}, [], b"text")).status
+            < 300
         )
     assert cluster.dynamo("wait").exit_code == 0
     assert "2 without losing data; 1 without failing requests." in cluster.dynamo("status").stdout

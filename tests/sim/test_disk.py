@@ -78,10 +78,10 @@ def test_a_commit_is_visible_once_it_is_durable_and_answered_afterwards(
 ) -> None:
     disk = drive.open()
     done = commit(disk, put(b"a"))
-    until(clock, lambda: disk.engine.owed is not None)
+    until(clock, lambda: disk.engine.pending_commit is not None)
     assert (keys(disk), drive.view().get("records", b"a")) == ([], None)
 
-    until(clock, lambda: disk.engine.owed is None)
+    until(clock, lambda: disk.engine.pending_commit is None)
 
     assert (keys(disk), drive.view().get("records", b"a")) == ([b"a"], b"v")
     assert not done.called
@@ -111,7 +111,7 @@ def test_two_commits_in_one_call_are_two_commits(clock: Clock, drive: SimulatedD
     """The first one had returned, so it stays even if the second one fails."""
     disk = drive.open()
     disk.run(lambda: [disk.engine.commit([put(key)]) for key in (b"a", b"b")])
-    until(clock, lambda: disk.engine.owed is not None)
+    until(clock, lambda: disk.engine.pending_commit is not None)
     assert keys(disk) == [b"a"]
 
 
@@ -167,7 +167,7 @@ def crashed_in_commit(seed: int, part: float) -> tuple[bytes, ...]:
     drive = drive_on(clock, seed)
     disk = drive.open()
     done = commit(disk, put(b"a"), put(b"b", table="held"))
-    until(clock, lambda: disk.engine.owed is not None)
+    until(clock, lambda: disk.engine.pending_commit is not None)
     clock.advance((clock.calls[0].getTime() - clock.seconds()) * part)
     drive.crash()
     clock.advance(LONG_S)
@@ -186,17 +186,17 @@ def test_a_kill_loses_nothing_that_was_written(clock: Clock, drive: SimulatedDri
     done = disk.chunks.write(digest_of(b"named"), b"named")
     until(clock, lambda: digest_of(b"named") in drive.chunks_written)
     other = disk.chunks.write(digest_of(b"torn"), b"torn")
-    until(clock, lambda: bool(drive._shelves.temps))
+    until(clock, lambda: bool(drive._chunk_files.temp_files))
     assert digest_of(b"named") not in drive.chunks_durable or done.called
 
     drive.kill()
     clock.advance(LONG_S)
 
     assert not other.called
-    assert len(drive._shelves.temps) == 1
+    assert len(drive._chunk_files.temp_files) == 1
     disk = drive.open()
     assert disk.chunks.has(digest_of(b"named"))
-    assert not drive._shelves.temps
+    assert not drive._chunk_files.temp_files
     assert drive.counts["torn"] == 1
 
 
@@ -232,13 +232,13 @@ def crashed_amid_a_write(seed: int) -> int:
     clock = Clock()
     drive = drive_on(clock, seed)
     drive.open().chunks.write(digest_of(b"data"), b"data")
-    until(clock, lambda: bool(drive._shelves.temps))
+    until(clock, lambda: bool(drive._chunk_files.temp_files))
     drive.crash()
-    left = len(drive._shelves.temps)
+    left = len(drive._chunk_files.temp_files)
     assert drive.counts["torn"] == left
     drive.open()
     assert drive.chunks_written == {}
-    assert not drive._shelves.temps
+    assert not drive._chunk_files.temp_files
     return left
 
 
@@ -358,7 +358,7 @@ def test_coroutines_of_a_killed_node_do_not_run_their_finally_blocks(
     clock.advance(LONG_S)
     gc.collect()
     assert cleaned == []
-    drive.limbo.clear()
+    drive.dead_references.clear()
     gc.collect()
     assert cleaned == [True]
 

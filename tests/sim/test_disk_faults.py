@@ -20,7 +20,7 @@ from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.sim.world.disk import SimulatedDrive
-from dynamo.sim.world.disk_timing import DiskLatency, Process
+from dynamo.sim.world.disk_timing import DiskLatency, DiskProcess
 from dynamo.sim.world.memory_tables import Changes
 from tests.sim import test_disk
 from tests.sim.test_disk import (
@@ -74,10 +74,10 @@ def test_a_disk_that_fills_during_a_write_keeps_no_temporary_file(
 ) -> None:
     disk = drive.open()
     done = disk.chunks.write(digest_of(b"data"), b"data")
-    until(clock, lambda: bool(drive._shelves.temps))
+    until(clock, lambda: bool(drive._chunk_files.temp_files))
     drive.full = True
     assert isinstance(failure(clock, done), StorageFull)
-    assert drive._shelves.temps == {}
+    assert drive._chunk_files.temp_files == {}
     assert disk.chunks.bytes_used() == 0
 
 
@@ -103,14 +103,14 @@ def test_a_stalled_disk_answers_after_the_stall_in_the_order_of_the_calls(
 def test_calls_that_become_due_during_a_stall_keep_their_order(clock: Clock) -> None:
     """A call that becomes due while these run comes after them."""
     pace = DiskLatency(clock, random.Random(0), (0.0, 0.0), stalled=True)
-    process, taken = Process(pace, []), list[int]()
+    process, taken = DiskProcess(pace, []), list[int]()
     for number in (3, 1, 2):
-        process.later(number, partial(taken.append, number))
+        process.call_later(number, partial(taken.append, number))
     clock.pump([1.0] * 4)
     assert taken == []
     pace.stalled = False
     process.resume()
-    process.later(0, partial(taken.append, 4))
+    process.call_later(0, partial(taken.append, 4))
     clock.advance(0)
     assert taken == [1, 2, 3, 4]
 
@@ -120,7 +120,7 @@ def test_a_slow_disk_multiplies_all_latencies(clock: Clock) -> None:
     for slow in (1.0, 50.0):
         clock = Clock()
         drive = drive_on(clock)
-        drive.slow = slow
+        drive.slowdown = slow
         wait(clock, commit(drive.open(), put(b"a")))
         taken.append(clock.seconds())
     assert taken[1] == pytest.approx(50 * taken[0])

@@ -9,7 +9,7 @@ import pytest
 
 from dynamo.errors import FileExists, NoSuchBucket, NotReady, QuorumNotMet
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.sim.faults.faults import Faults
+from dynamo.sim.faults.faults import FaultInjector
 from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.world import World
 from tests.sim.test_access import REFUSED, UNAVAILABLE, KeyCluster, keys_of
@@ -22,10 +22,10 @@ FAULTS = ("port_closed", "port_refuses", "calls_blocked", "port_closed calls_blo
 DISK_FAULTS = ("disk_filled", "disk_stalled")
 
 
-def inject(world: World, kinds: str, name: str) -> Faults:
+def inject(world: World, kinds: str, name: str) -> FaultInjector:
     """Begin faults of one node. Their kinds are separated by blanks."""
-    faults = Faults(world, FakeOracle())
-    faults.begin(
+    faults = FaultInjector(world, FakeOracle())
+    faults.schedule_faults(
         PlannedFault(at=0.0, kind=k, targets=(name,), seconds=999.0) for k in kinds.split()
     )
     world.run_for(0.0)

@@ -43,7 +43,7 @@ class GrayCluster:
     def send(self, name, method, path, body=b""):
         headers = [(b"Content-Type", b"application/json")]
         request = request_bytes(method.encode(), f"/v1/buckets/b{path}".encode(), headers, body)
-        return self.client.ask(self.world.address(name), request, seconds=30)
+        return self.client.send(self.world.address(name), request, timeout_s=30)
 
     def call(self, *request):
         response = self.world.schedule.wait(self.send(*request))
@@ -95,9 +95,9 @@ class GrayCluster:
 
     @contextmanager
     def slow_disk(self):
-        self.world.hosts[SLOW].drive.slow = 100
+        self.world.hosts[SLOW].drive.slowdown = 100
         yield
-        self.world.hosts[SLOW].drive.slow = 1
+        self.world.hosts[SLOW].drive.slowdown = 1
 
     @contextmanager
     def distance(self):
@@ -205,7 +205,7 @@ def test_metrics_show_the_slow_peer_and_an_unchanged_hedge_delay():
     with cluster.stalls():
         cluster.offer([cluster.get, cluster.put], 2)
     request = request_bytes(b"GET", b"/metrics", [])
-    response = cluster.client.ask(cluster.world.address("n1"), request, seconds=1)
+    response = cluster.client.send(cluster.world.address("n1"), request, timeout_s=1)
     lines = cluster.world.schedule.wait(response).body.decode().splitlines()
     metrics = dict(line.rsplit(" ", 1) for line in lines)
     assert float(metrics['dynamo_peer_latency_seconds{peer="n3"}']) > 0.1

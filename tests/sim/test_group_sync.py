@@ -38,7 +38,7 @@ class Machine:
         self.drive = drive_on(self.clock, seed)
         self.start()
         self.steps, self.cut_at = count(), cut_at
-        files = self.drive._shelves
+        files = self.drive._chunk_files
         for name in ("sync_data", "rename", "sync"):
             setattr(files, name, partial(self.take_step, getattr(files, name)))
 
@@ -134,7 +134,7 @@ def test_chunks_that_a_replica_reports_as_present_or_intact_are_durable() -> Non
 
 def test_chunks_are_synced_before_a_pending_list_references_them() -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dynamo.kernel.storage.records.chunk_references.AT_ONCE", 2)
+        patch.setattr("dynamo.kernel.storage.records.chunk_references.CHUNKS_PER_JOB", 2)
         machine = Machine()
         machine.run(machine.upload())
     assert machine.drive.chunks_durable == CHUNKS

@@ -47,6 +47,6 @@ def test_single_host_keeps_one_replica_and_never_reports_files_missing() -> None
 @pytest.mark.long
 def test_a_seed_whose_hosts_change_their_processes_violates_no_invariant() -> None:
     outcome = running.run_seed(17)
-    assert [violation.text for violation in outcome.tally.violations] == []
+    assert [violation.message for violation in outcome.tally.violations] == []
     assert outcome.faults["recount"] > 0
     assert outcome.tally.exercised["I20"] > 0

@@ -31,11 +31,11 @@ class Server:
         self.schedule = Schedule()
         trace = Trace(self.schedule.seconds, None, on=False)
         self.network = Network(self.schedule, Random(1), trace)
-        self.machine = self.network.machine("s", "10.0.0.1")
+        self.machine = self.network.add_machine("s", "10.0.0.1")
         self.script = list(script)
         self.connections = 0
         self.got = b""
-        self.caller = HttpClient(Reactor(self.network.machine("c", "10.0.0.2")))
+        self.caller = HttpClient(Reactor(self.network.add_machine("c", "10.0.0.2")))
         if listen:
             factory = Factory.forProtocol(_Scripted)
             factory.server = self  # type: ignore[attr-defined]
@@ -44,7 +44,7 @@ class Server:
 
     def ask(self, request: bytes = GET, *, head: bool = False, seconds: float = 5.0) -> Response:
         got: list[Response] = []
-        asked = self.caller.ask(("10.0.0.1", 80), request, head=head, seconds=seconds)
+        asked = self.caller.send(("10.0.0.1", 80), request, head=head, timeout_s=seconds)
         asked.addCallback(got.append)
         self.schedule.run_until(self.schedule.now + seconds + 1)
         assert len(got) == 1
@@ -89,7 +89,7 @@ def test_a_response_that_arrives_in_pieces_is_read_whole(
     cut: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each piece is cut in two again on its way."""
-    monkeypatch.setattr(tcp_pipe, "SPLIT", 1.0)
+    monkeypatch.setattr(tcp_pipe, "SPLIT_ODDS", 1.0)
     server = Server((HELLO[:cut], HELLO[cut:]))
     assert server.ask().body == b"hello"
 
@@ -124,7 +124,7 @@ def test_a_request_lost_on_a_reused_connection_is_marked_as_stale() -> None:
     """The node was restarted, so its machine does not know the connection any more."""
     server = Server(HELLO, HELLO)
     assert server.ask().status == 200
-    for end in list(server.machine.ends):
+    for end in list(server.machine.endpoints):
         end.vanish()
     answer = server.ask()
     assert (answer.failed, answer.sent, answer.stale) == ("lost", True, True)
@@ -189,7 +189,7 @@ def test_a_real_node_answers_the_client() -> None:
 
     def ask(method: bytes, target: bytes, body: bytes = b"", *, head: bool = False) -> Response:
         request = request_bytes(method, target, [], body)
-        caller.ask(place, request, head=head, seconds=5).addCallback(got.append)
+        caller.send(place, request, head=head, timeout_s=5).addCallback(got.append)
         world.run_for(1)
         return got.pop()
 

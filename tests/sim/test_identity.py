@@ -20,7 +20,7 @@ ALL = (1, 2, 3)
 def machines():
     """Three nodes with the files `PATHS` and b/stays, and five spare machines."""
     machines = Machines(1, 8)
-    machines.form(ALL)
+    machines.form_cluster(ALL)
     machines.create_bucket(1, "b")
     for path in (*PATHS, "b/stays"):
         machines.put(1, path, path.encode() * 100, w="3")
@@ -83,7 +83,7 @@ def test_a_replaced_directory_is_fenced_whatever_the_order_of_starts(machines, s
         machines.world.run_for(8)
     machines.await_health((1, 2, 4))
     assert served(machines, 1) == served(machines, 3) == []
-    assert "is a former data directory of n3" in machines.view(3).why_not_joined()
+    assert "is a former data directory of n3" in machines.view(3).not_joined_reason()
     machines.kill(1, 2, 3, 4)
     assert not machines.start(3)
 
@@ -96,7 +96,7 @@ def test_a_node_that_has_run_since_its_first_start_is_fenced_too(machines):
     purge(machines, (1, 2, 4))
     machines.kill(4)
     machines.world.run_for(60)
-    assert "is a former data directory" in machines.view(3).why_not_joined()
+    assert "is a former data directory" in machines.view(3).not_joined_reason()
     assert list(problems(machines, 3)) == ["directory_replaced"]
 
 
@@ -164,7 +164,7 @@ def test_a_copy_that_overtakes_the_running_original_does_not_make_it_outdated(ma
     assert not machines.is_serving(4)
     machines.kill(4)
     machines.world.run_for(60)
-    assert machines.view(3).readiness.rollback.found
+    assert machines.view(3).readiness.rollback.is_confirmed
     assert not machines.view(3).admission.was_outdated
     assert served(machines, 3, paths) == paths
     machines.kill(3)
@@ -232,7 +232,7 @@ def test_old_hints_bring_no_file_back(machines):
     machines.restore(3, snapshot)
     machines.start(3)
     machines.await_health(ALL)
-    machines.until(lambda: not machines.world.node("n3").records.hints.counts, "A hint stayed")
+    machines.wait_until(lambda: not machines.world.node("n3").records.hints.counts, "A hint stayed")
     assert machines.get(2, "b/hinted", r="3").status == 404
 
 
@@ -305,7 +305,7 @@ def test_a_rolled_back_node_waits_until_another_owner_is_up(machines):
     machines.world.run_for(30)
     assert (machines.is_serving(3), count_set_aside(machines, 3)) == (False, 0)
     machines.start(1)
-    machines.until(lambda: machines.is_serving(3), "n3 did not recover")
+    machines.wait_until(lambda: machines.is_serving(3), "n3 did not recover")
     assert served(machines, 3) == []
 
 
@@ -329,7 +329,7 @@ def test_a_whole_cluster_is_restored_from_snapshots_of_different_times(machines)
 
 
 def form_second(machines, prefix):
-    machines.form((5, 6), prefix)
+    machines.form_cluster((5, 6), prefix)
     machines.create_bucket(5, "foreign")
     machines.put(5, "foreign/a", b"text")
     machines.world.run_for(5)
@@ -386,7 +386,7 @@ def test_nodes_that_were_rebuilt_while_the_others_were_down_rejoin_them(machines
     machines.kill(3)
     for machine in (1, 2):
         machines.restore(machine, None)
-    machines.form((1, 2))
+    machines.form_cluster((1, 2))
     machines.start(3)
     machines.await_health(ALL)
     assert served(machines, 1) == PATHS

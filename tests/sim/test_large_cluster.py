@@ -19,7 +19,7 @@ SETTINGS: dict[str, dict[str, Any]] = {"cluster": {"partitions": 64}, "gossip": 
 
 def settled(world: World, members: int) -> bool:
     """Return True if all nodes use one steady layout with this many members."""
-    views = [world.node(name).view for name in world.present()]
+    views = [world.node(name).view for name in world.present_nodes()]
     layout = views[0].layout
     return layout.stage == "steady" and all(
         view.layout == layout and view.joined and len(view.ring.members) == members
@@ -38,7 +38,7 @@ def test_a_join_to_a_large_cluster_settles_soon_and_with_few_messages(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = World(3, MEMBERS + 1, founders=MEMBERS, settings=SETTINGS)
-    for name in world.present():
+    for name in world.present_nodes():
         world.start(name)
     until_settled(world, MEMBERS, 10)
     world.run_for(3)

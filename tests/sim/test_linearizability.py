@@ -105,8 +105,8 @@ def has_order(calls):
 def fits(order):
     state, begun = ABSENT, -inf
     for call in order:
-        state, begun = call.after(state), max(begun, call.begun)
-        if state is None or call.ended < begun:
+        state, begun = call.next_state(state), max(begun, call.started_at)
+        if state is None or call.ended_at < begun:
             return False
     return True
 

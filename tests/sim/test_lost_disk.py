@@ -13,7 +13,7 @@ from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.rebalance import partition_pull
-from dynamo.kernel.storage.records.chunk_references import references
+from dynamo.kernel.storage.records.chunk_references import count_references
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.sim.world.world import World
 from tests.support.cluster import body_of
@@ -107,7 +107,7 @@ def lose(world: World, name: str = VICTIM) -> None:
 
 
 def refilling(world: World, name: str = VICTIM) -> bool:
-    return world.hosts[name].node is not None and world.node(name).node_state.refilling
+    return world.hosts[name].node is not None and world.node(name).node_state.is_refilling
 
 
 def until_whole(world: World, seconds: float = 300) -> None:
@@ -137,7 +137,7 @@ def check_whole(world: World, expected: Bodies) -> None:
             picture = world.hosts[name].drive.view()
             for digest in copies[0].chunk_digests():
                 assert digest in world.hosts[name].drive.chunks_durable, (key, name)
-                assert references(picture, digest) > 0
+                assert count_references(picture, digest) > 0
 
 
 @pytest.fixture(params=[1, pytest.param(2, marks=pytest.mark.long)])
@@ -343,7 +343,7 @@ def test_the_nodes_of_a_new_cluster_recover_nothing() -> None:
         world.start(name)
     for _ in range(80):
         world.run_for(0.1)
-        assert not any(world.node(name).node_state.refilling for name in world.names)
+        assert not any(world.node(name).node_state.is_refilling for name in world.names)
     assert all(world.node(name).view.joined for name in world.names)
 
 

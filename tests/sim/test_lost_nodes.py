@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from dynamo.client.failure import TRY_LATER, WARN
+from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_WARNING
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.sim.clients import requests
@@ -30,7 +30,7 @@ def filled_cluster(size: int, **options) -> CommandedCluster:
     assert cluster.request(requests.put_bucket("single", BucketProperties(n=1))).status == 201
     for bucket in ("b", "single"):
         for key in KEYS:
-            put = requests.on_object(b"PUT", bucket, key, {}, [], key.encode())
+            put = requests.object_request(b"PUT", bucket, key, {}, [], key.encode())
             assert cluster.request(put).status < 300
     assert cluster.dynamo("wait --timeout 60").exit_code == 0, cluster.transcript
     return cluster
@@ -90,7 +90,7 @@ def assert_healthy(cluster: CommandedCluster, files: set[File]) -> None:
     assert "is healthy." in cluster.dynamo("doctor").stdout, cluster.transcript
     members = hosts_of(member["name"] for member in cluster.ask("/v1/cluster")["members"])
     for bucket, key in sorted(files):
-        get = requests.on_object(b"GET", bucket, key, {"quorum": "strict"}, [], b"")
+        get = requests.object_request(b"GET", bucket, key, {"quorum": "strict"}, [], b"")
         assert cluster.request(get, members[-1]).body == key.encode(), (bucket, key)
     assert cluster.request(requests.put_bucket("new", BucketProperties())).status == 201
     cluster.put("new", "text", at=members[0], quorum="strict")
@@ -130,7 +130,7 @@ def test_a_removal_that_waits_for_a_second_dead_node_says_how_to_go_on() -> None
     cluster.lose("n4", "n5")
     survivors = list_stored_files(cluster)
     blocked = cluster.dynamo("ring remove n4 --accept-loss --yes")
-    assert (blocked.exit_code, "`dynamo ring remove n5`" in blocked.stderr) == (WARN, True)
+    assert (blocked.exit_code, "`dynamo ring remove n5`" in blocked.stderr) == (EXIT_WARNING, True)
     follow_doctor(cluster, runs_all=True)
     assert_healthy(cluster, survivors)
 
@@ -215,7 +215,7 @@ def test_each_refusal_comes_at_once_and_its_remedy_works() -> None:
     def find_remedy(line: str) -> str:
         start = cluster.time
         result = cluster.dynamo(line)
-        assert result.exit_code == TRY_LATER, cluster.transcript
+        assert result.exit_code == EXIT_TEMPFAIL, cluster.transcript
         assert cluster.time - start < 4
         assert "not ready" not in result.output
         return re.findall("`dynamo ([^`]+)`", result.stderr)[-1]
@@ -239,7 +239,7 @@ def test_nodes_that_were_only_partitioned_stop_when_they_hear_of_their_removal()
     cluster.cut("n4", "n5")
     cluster.run(30)
     minority = cluster.dynamo("ring remove n1 n2 n3 --yes --accept-loss --force", "n4")
-    assert minority.exit_code == TRY_LATER
+    assert minority.exit_code == EXIT_TEMPFAIL
     run_advice(cluster, "ring remove n4 n5 --accept-loss")
     cluster.heal()
     assert cluster.world.run_until(lambda: len(cluster.world.running()) == 3, 1, 120)

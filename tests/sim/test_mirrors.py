@@ -25,7 +25,7 @@ FINDING = {
 def test_no_content_is_lost_under_faults(seed):
     days = MirrorRun(seed)
     days.play()
-    assert days.happened["changes"] >= 10
+    assert days.event_counts["changes"] >= 10
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dynamo.sim.faults.faults import KINDS
-from dynamo.sim.world.network import GIVE_UP_S
+from dynamo.sim.world.network import TCP_TIMEOUT_S
 from tests.support.sim_probe import Bench
 
 pytestmark = pytest.mark.long
@@ -168,7 +168,7 @@ def test_connection_across_a_partition_eventually_times_out() -> None:
     near, far = bench.connect("n1", "n2")
     bench.world.network.path(bench.ip("n1"), bench.ip("n2")).cut = True
     near.transport.write(b"nobody will hear this")
-    bench.world.run_for(GIVE_UP_S - 10.0)
+    bench.world.run_for(TCP_TIMEOUT_S - 10.0)
     assert near.ended == ""
     bench.world.run_for(20.0)
     assert near.ended == "ConnectionLost"
@@ -182,7 +182,7 @@ def test_a_fault_between_nodes_that_are_down_is_skipped() -> None:
     bench.world.kill("n2")
     bench.inject("reset", "n1", "n2", seconds=0.0)
     bench.inject("loss", "n1", "n2", amount=0.5)
-    assert not bench.faults.injected
+    assert not bench.faults.injected_counts
     assert bench.world.calm_since is not None
 
 

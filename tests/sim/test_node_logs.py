@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from dynamo.sim.node_logs import watching_logs
-from dynamo.sim.world.message_text import stream_text
+from dynamo.sim.world.message_text import describe_segment
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.tally import Tally
 from dynamo.sim.world.world import World
@@ -52,7 +52,7 @@ def test_info_lines_of_libraries_are_not_in_the_trace() -> None:
 def test_error_in_an_event_is_a_violation_with_its_source_location() -> None:
     heard = Heard(lambda: 1 / 0)
     assert heard.violations == [("log", 1.0)]
-    text = heard.tally.violations[0].text
+    text = heard.tally.violations[0].message
     assert text.startswith("n1: Unhandled error in an event [ZeroDivisionError: division by zero]")
     assert "test_node_logs.py" in text
 
@@ -63,7 +63,7 @@ def test_an_unhandled_error_in_a_deferred_is_a_violation() -> None:
 
     heard = Heard(fail)
     assert {invariant for invariant, _ in heard.violations} == {"log"}
-    assert "nobody takes me" in heard.tally.violations[-1].text
+    assert "nobody takes me" in heard.tally.violations[-1].message
 
 
 def test_a_critical_line_is_a_violation_unless_a_node_refuses_to_start() -> None:
@@ -80,4 +80,4 @@ def test_the_trace_has_no_memory_addresses() -> None:
 
 
 def test_a_carriage_return_does_not_split_a_line_of_the_trace() -> None:
-    assert "\r" not in stream_text(b"GET / HTTP/1.1\r")
+    assert "\r" not in describe_segment(b"GET / HTTP/1.1\r")

@@ -8,9 +8,9 @@ import attrs
 import pytest
 
 from dynamo.kernel.model.formats.fragments import Fragment
-from dynamo.sim.operator.files import File
+from dynamo.sim.operator.files import ClientFile
 from dynamo.sim.operator.plan import CHUNK_BYTES, KINDS, draw
-from dynamo.sim.operator.truth import Contents, can_survive, is_recoverable
+from dynamo.sim.operator.truth import DriveContents, can_survive, is_recoverable
 from dynamo.sim.run import run, run_seed_with_operator
 from dynamo.sim.shrink import from_json, to_json
 from dynamo.sim.world.plan import PlannedBucket
@@ -22,7 +22,7 @@ LONG = (1, 2, 3, 5, 8, 16, 23, 25, 920088, 920227, 940069)
 @pytest.mark.parametrize("seed", [*QUICK, *(pytest.param(s, marks=pytest.mark.long) for s in LONG)])
 def test_a_seed_violates_no_invariant(seed: int) -> None:
     tally = run_seed_with_operator(seed).tally
-    assert [violation.text for violation in tally.violations] == []
+    assert [violation.message for violation in tally.violations] == []
     assert all(tally.exercised[name] for name in ("I15", "I26", "I27", "I28"))
 
 
@@ -39,14 +39,14 @@ def test_the_plans_have_every_step_and_every_size_of_cluster() -> None:
     assert {bucket.n for plan in plans for bucket in plan.operator_buckets} == {1, 2, 3}
 
 
-FILE = File(PlannedBucket("b", 3, "2+1", False), "k", Random(1).randbytes(4 * CHUNK_BYTES))
+FILE = ClientFile(PlannedBucket("b", 3, "2+1", False), "k", Random(1).randbytes(4 * CHUNK_BYTES))
 
 
-def holder(member: str, index: int, *, lacks_stripe: int | None = None) -> Contents:
+def holder(member: str, index: int, *, lacks_stripe: int | None = None) -> DriveContents:
     """Return a drive with the record of `FILE` and one of its 2+1 fragments."""
     fragment = Fragment(b"k", FILE.chunks, 2, index, (b"P0", b"P1") if index == 2 else ())
     chunks = {chunk for stripe, chunk in enumerate(fragment.own_chunks) if stripe != lacks_stripe}
-    return Contents(member, {b"k"}, {b"k": [fragment]}, chunks)
+    return DriveContents(member, {b"k"}, {b"k": [fragment]}, chunks)
 
 
 def test_each_stripe_needs_k_different_chunks() -> None:
@@ -57,7 +57,7 @@ def test_each_stripe_needs_k_different_chunks() -> None:
 
 
 def test_chunks_without_a_record_are_no_file() -> None:
-    replica = Contents("n1", {b"k"}, {}, set(FILE.chunks))
+    replica = DriveContents("n1", {b"k"}, {}, set(FILE.chunks))
     assert is_recoverable(FILE, [replica])
     assert not is_recoverable(FILE, [attrs.evolve(replica, records=set())])
 

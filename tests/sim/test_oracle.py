@@ -14,8 +14,8 @@ from dynamo.kernel.repair.scrub import Scrubber
 from dynamo.kernel.storage.records.record_rows import RECORDS, load_owned, put_record
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.rest.forms.files import FileForms
-from dynamo.sim.clients.clients import Clients
-from dynamo.sim.clients.workload import draw
+from dynamo.sim.clients.clients import WorkloadRunner
+from dynamo.sim.clients.workload import draw_workload
 from dynamo.sim.oracle.invariants import INVARIANTS
 from dynamo.sim.oracle.oracle import Oracle
 from dynamo.sim.oracle.pending_hints import PendingHintChecks
@@ -45,26 +45,26 @@ class Run:
         self.world = world = World(seed, 5, settings=QUIET, traced=True)
         self.tally, history = Tally(), History()
         rng = Random(f"{seed}:plan")
-        operations = draw(rng, names=world.names, clients=4, seconds=6, rate=25)
+        operations = draw_workload(rng, names=world.names, clients=4, seconds=6, rate=25)
         plan = Plan(
             seed=seed, size=5, clients=4, seconds=6, operations=operations, faults=()
         )  # fmt: skip
-        self.clients = Clients(world, plan, history)
+        self.clients = WorkloadRunner(world, plan, history)
         self.oracle = Oracle(world, history, self.tally, self.clients)
         for name in world.names:
             world.start(name)
         pause_sweeps(world)
         world.run_for(8)
-        self.clients.prepare()
+        self.clients.create_buckets()
         if fault is None:
             world.calm_since = world.schedule.now - 100
         else:
             fault(world, self.oracle)
-        self.clients.begin()
+        self.clients.schedule_operations()
         world.run_for(6)
-        world.schedule.run_while(lambda: not self.clients.idle(), world.schedule.now + 20)
-        assert self.clients.idle()
-        self.oracle.settle(rot=self.rot)
+        world.schedule.run_while(lambda: not self.clients.is_idle(), world.schedule.now + 20)
+        assert self.clients.is_idle()
+        self.oracle.settle(inject_bit_rot=self.rot)
 
     def rot(self) -> None:
         """Flip a bit in a record that other nodes have too. From now on, all disks are scrubbed."""
@@ -74,7 +74,7 @@ class Run:
             return any(view.get(table, row) == value for view in others)
 
         assert self.world.hosts["n2"].drive.flip_record(Random(1), elsewhere)
-        self.oracle.spoiled("n2", knowing=True)
+        self.oracle.record_data_loss("n2", is_detectable=True)
         for name in self.world.running():
             self.world.node(name).background.runner.resume("scrub")
 
@@ -99,7 +99,7 @@ def wipe(world: World, oracle: Oracle) -> None:
     def lose() -> None:
         world.kill("n4")
         world.hosts["n4"].drive.wipe()
-        oracle.spoiled("n4")
+        oracle.record_data_loss("n4")
 
     world.schedule.callLater(1.0, lose)
     world.schedule.callLater(3.0, world.start, "n4")
@@ -117,7 +117,7 @@ def first_run(fault: Any) -> Run:
 def test_one_fault_violates_no_invariant(fault: Any) -> None:
     """Every invariant that such a run can test was tested."""
     run = first_run(fault)
-    assert [v.text for v in run.tally.violations] == []
+    assert [v.message for v in run.tally.violations] == []
     assert set(run.tally.exercised) >= EVERY_RUN | ({"I15"} if fault is None else set())
     assert set(run.tally.exercised) <= set(INVARIANTS)
 
@@ -131,7 +131,7 @@ def test_the_same_seed_gives_the_same_trace() -> None:
 def test_acknowledging_a_write_without_sending_it_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     def begin(self: ReplicaFanOut, record: Any, is_stored: bool = False) -> None:
         self.record, self.acks = record, {self._replication.view.name: record.context}
-        self.answered.callback(None)
+        self.outcome.callback(None)
         self.finish()
 
     monkeypatch.setattr(ReplicaFanOut, "start", begin)
@@ -156,7 +156,7 @@ def test_a_write_that_ignores_its_context_is_found(monkeypatch: pytest.MonkeyPat
     async def context(self: Any, fields: Any, bucket: str, key: str) -> Any:
         return {}
 
-    monkeypatch.setattr(FileForms, "_context", context)
+    monkeypatch.setattr(FileForms, "_read_context", context)
     assert run_is_broken() >= {"I8", "I3"}
 
 
@@ -190,8 +190,8 @@ def test_some_runs_leave_repairs_to_anti_entropy(
     def readable(self: PendingHintChecks, rows: Sequence[bytes]) -> None:
         asked.extend(rows)
 
-    monkeypatch.setattr(ReplicaFanOut, "_stand_in_for", forget)
-    monkeypatch.setattr(PendingHintChecks, "readable", readable)
+    monkeypatch.setattr(ReplicaFanOut, "_hand_off", forget)
+    monkeypatch.setattr(PendingHintChecks, "check_readable", readable)
     assert run_is_broken(away) == set()
     assert bool(asked) == checks_read_repair
 

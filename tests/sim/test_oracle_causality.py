@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from dynamo.sim.oracle import causality
-from dynamo.sim.world.history import Disconnect, Outcome, Write
+from dynamo.sim.world.history import Disconnect, Write, WriteOutcome
 
 pytestmark = pytest.mark.long
 
@@ -26,7 +26,7 @@ def write(
     ended: float,
     *,
     seen: tuple[str, ...] | None = (),
-    outcome: Outcome = "acked",
+    outcome: WriteOutcome = "acked",
     **more: Any,
 ) -> Write:
     return Write(
@@ -36,8 +36,8 @@ def write(
         0,
         "n1",
         begun,
-        seen=None if seen is None else frozenset(seen),
-        ended=ended,
+        covered_writes=None if seen is None else frozenset(seen),
+        ended_at=ended,
         outcome=outcome,
         **more,
     )
@@ -50,7 +50,7 @@ def names(writes: Any) -> list[str]:
 def test_a_version_must_be_shown_unless_a_later_write_had_seen_it() -> None:
     """A create replaces nothing. An update replaces what its client had read."""
     a, b, c = write("a", 0, 1), write("b", 0, 1), write("c", 2, 3, seen=("a",))
-    assert names(causality.owed([a, b, c])) == ["b", "c"]
+    assert names(causality.required_writes([a, b, c])) == ["b", "c"]
 
 
 def test_an_unacknowledged_write_may_be_missing_and_may_replace_others() -> None:
@@ -58,67 +58,67 @@ def test_an_unacknowledged_write_may_be_missing_and_may_replace_others() -> None
     a = write("a", 0, 1)
     unknown = write("b", 2, 3, seen=("a",), outcome="unknown")
     refused = write("b", 2, 3, seen=("a",), outcome="refused")
-    assert names(causality.owed([a, unknown])) == []
-    assert names(causality.owed([a, refused])) == ["a"]
+    assert names(causality.required_writes([a, unknown])) == []
+    assert names(causality.required_writes([a, refused])) == ["a"]
 
 
 def test_a_write_without_context_may_replace_writes_that_began_before_it_ended() -> None:
     """It replaces nothing that came later."""
     a, blind, later = write("a", 0, 1), write("b", 2, 3, seen=None), write("c", 4, 5)
-    assert names(causality.owed([a, blind, later])) == ["b", "c"]
+    assert names(causality.required_writes([a, blind, later])) == ["b", "c"]
     during = write("d", 2.5, 2.6)
-    assert names(causality.owed([blind, during])) == ["b"]
+    assert names(causality.required_writes([blind, during])) == ["b"]
 
 
 def test_a_write_whose_client_gave_up_may_take_effect_while_it_can_arrive() -> None:
     """Without a context, it may then replace newer versions."""
     blind = write("b", 0, 1, seen=None, deletes=True, outcome="unknown")
     soon, later = write("c", 1.5, 1.7), write("d", 2.5, 3)
-    assert names(causality.owed([blind, soon, later])) == ["d"]
-    blind.farewell = Disconnect()
-    assert names(causality.owed([blind, soon, later])) == []
-    blind.farewell.at = 1.2
-    assert names(causality.owed([blind, soon, later])) == ["d"]
+    assert names(causality.required_writes([blind, soon, later])) == ["d"]
+    blind.disconnect = Disconnect()
+    assert names(causality.required_writes([blind, soon, later])) == []
+    blind.disconnect.arrived_at = 1.2
+    assert names(causality.required_writes([blind, soon, later])) == ["d"]
     blind.outcome = "acked"  # The answer to a retry does not end the first try.
-    assert names(causality.owed([blind, soon, later])) == ["d"]
-    blind.farewell = None
-    assert names(causality.owed([blind, soon, later])) == ["c", "d"]
+    assert names(causality.required_writes([blind, soon, later])) == ["d"]
+    blind.disconnect = None
+    assert names(causality.required_writes([blind, soon, later])) == ["c", "d"]
 
 
 def test_a_delete_without_a_context_means_what_was_acknowledged_before_it() -> None:
     old, late, lost = write("a", 0, 1), write("b", 0, 3), write("c", 0, 1, outcome="unknown")
     delete = write("d", 2, 4, seen=None, deletes=True)
-    assert causality.deleted([old, late, lost, delete]) == {"a": delete}
-    assert not causality.deleted([old, write("d", 2, 4, seen=(), deletes=True)])
-    assert not causality.deleted([old, write("d", 2, 4, seen=None)])
+    assert causality.deleted_writes([old, late, lost, delete]) == {"a": delete}
+    assert not causality.deleted_writes([old, write("d", 2, 4, seen=(), deletes=True)])
+    assert not causality.deleted_writes([old, write("d", 2, 4, seen=None)])
 
 
 def test_a_version_that_an_acknowledged_write_had_seen_must_be_gone() -> None:
     """A version is excepted if the write may not have seen all of its dots."""
     a, b = write("a", 0, 1), write("b", 2, 3, seen=("a",), deletes=True)
-    assert list(causality.gone([a, b], never)) == ["a"]
-    assert list(causality.gone([a, b], always)) == []
+    assert list(causality.superseded_writes([a, b], never)) == ["a"]
+    assert list(causality.superseded_writes([a, b], always)) == []
     b.outcome = "unknown"
-    assert list(causality.gone([a, b], never)) == []
+    assert list(causality.superseded_writes([a, b], never)) == []
 
 
 def test_a_version_is_never_shown_with_one_that_it_replaced() -> None:
     a, b, c = write("a", 0, 1), write("b", 2, 3, seen=("a",)), write("c", 2, 3)
-    assert causality.together({"a", "c"}, [a, b, c], never) is None
-    assert causality.together({"b", "c"}, [a, b, c], never) is None
-    assert causality.together({"a", "b"}, [a, b, c], never) == (b, a)
-    assert causality.together({"a", "b"}, [a, b, c], always) is None
+    assert causality.find_false_siblings({"a", "c"}, [a, b, c], never) is None
+    assert causality.find_false_siblings({"b", "c"}, [a, b, c], never) is None
+    assert causality.find_false_siblings({"a", "b"}, [a, b, c], never) == (b, a)
+    assert causality.find_false_siblings({"a", "b"}, [a, b, c], always) is None
 
 
 def test_a_read_after_a_write_shows_it_or_its_successor() -> None:
     a, b = write("a", 0, 1), write("b", 2, 3, seen=("a",))
-    assert names(causality.missing(frozenset(), [a, b], 1.5, 1.8)) == ["a"]
-    assert names(causality.missing(frozenset("a"), [a, b], 1.5, 1.8)) == []
+    assert names(causality.missing_writes(frozenset(), [a, b], 1.5, 1.8)) == ["a"]
+    assert names(causality.missing_writes(frozenset("a"), [a, b], 1.5, 1.8)) == []
     # A read that began before the end of the write may miss it.
-    assert names(causality.missing(frozenset(), [a, b], 0.5, 1.8)) == []
+    assert names(causality.missing_writes(frozenset(), [a, b], 0.5, 1.8)) == []
     # The write that replaces it is not over yet, so the read may show it or not.
-    assert names(causality.missing(frozenset(), [a, b], 1.5, 2.5)) == []
-    assert names(causality.missing(frozenset(), [a, b], 4, 5)) == ["b"]
+    assert names(causality.missing_writes(frozenset(), [a, b], 1.5, 2.5)) == []
+    assert names(causality.missing_writes(frozenset(), [a, b], 4, 5)) == ["b"]
 
 
 def test_a_key_surely_exists_until_a_delete_may_have_taken_effect() -> None:
@@ -131,17 +131,17 @@ def test_a_key_surely_exists_until_a_delete_may_have_taken_effect() -> None:
     assert causality.find_undeleted_write([a, delete], 4, 5) is None
     again = write("b", 6, 7)
     assert causality.find_undeleted_write([a, delete, again], 8, 9) is again
-    delete.outcome, delete.farewell = "unknown", Disconnect(5.5)
+    delete.outcome, delete.disconnect = "unknown", Disconnect(5.5)
     assert causality.find_undeleted_write([a, delete, again], 8, 9) is None
-    delete.farewell.at = 3.5
+    delete.disconnect.arrived_at = 3.5
     assert causality.find_undeleted_write([a, delete, again], 8, 9) is again
 
 
 def test_a_write_is_surely_the_last_only_beyond_the_error_of_the_clocks() -> None:
     a, b = write("a", 0, 1), write("b", 1.5, 2)
-    assert causality.may_be_last([a, b], 0.1) == [b]
-    assert causality.may_be_last([a, b], 0.6) == [a, b]
+    assert causality.newest_candidates([a, b], 0.1) == [b]
+    assert causality.newest_candidates([a, b], 0.6) == [a, b]
     b.outcome = "unknown"
-    assert causality.may_be_last([a, b], 0.1) == [a, b]
+    assert causality.newest_candidates([a, b], 0.1) == [a, b]
     a.outcome, b.outcome = "unknown", "acked"
-    assert causality.may_be_last([a, b], 0.1) == [a, b]
+    assert causality.newest_candidates([a, b], 0.1) == [a, b]

@@ -51,9 +51,10 @@ def test_a_record_without_its_chunks_on_the_same_drive_is_a_violation() -> None:
     drives.keep("n2", record)
     assert drives.broken() == ["I6"]
     assert (
-        "n2 stored a record of b/k in table records, but lacks" in drives.tally.violations[0].text
+        "n2 stored a record of b/k in table records, but lacks"
+        in drives.tally.violations[0].message
     )
-    assert DIGEST.hex()[:12] in drives.tally.violations[0].text
+    assert DIGEST.hex()[:12] in drives.tally.violations[0].message
 
 
 def test_only_chunks_that_are_new_in_a_record_must_be_there() -> None:
@@ -75,11 +76,11 @@ def test_only_chunks_that_are_new_in_a_record_must_be_there() -> None:
 def test_a_record_whose_chunk_is_not_synced_is_a_violation() -> None:
     drives = Chunked()
     drives.disks["n1"].chunks.write(DIGEST, DATA)
-    while drives.drives["n1"].placed(DIGEST) is None:
+    while drives.drives["n1"].stored_at(DIGEST) is None:
         step(drives.clock)
     drives.keep("n1", drives.name(Record(), "w1", DIGEST))
     assert drives.broken() == ["I6"]
-    assert "has not synced" in drives.tally.violations[0].text
+    assert "has not synced" in drives.tally.violations[0].message
 
 
 def flip(drive: SimulatedDrive) -> None:

@@ -21,7 +21,7 @@ from dynamo.kernel.storage.row_codec import (
     Hint,
 )
 from dynamo.sim.oracle.disk_registry import DiskRegistry
-from dynamo.sim.world.history import History, Write, body_of, etag_of
+from dynamo.sim.world.history import History, Write, etag_of, make_body
 from dynamo.sim.world.memory_tables import Changes
 from dynamo.sim.world.tally import Tally
 from tests.support.sim_disk import drive_on
@@ -45,7 +45,7 @@ class Drives:
         self.commit("n1", "buckets", b"b", None, STATE.encode(b"b", made))
 
     def watch(self, name: str) -> None:
-        self._hooks[name] = self.registry.watch(name)
+        self._hooks[name] = self.registry.watch_drive(name)
 
     def commit(self, at: str, table: str, row: bytes, old: Any, new: Any, **more: Any) -> None:
         self._hooks[at]({table: {row: (old, new)}, **more})
@@ -66,11 +66,11 @@ class Drives:
         return row
 
     def row(self, key: str = "k") -> bytes:
-        return row_keys.row(MADE.bucket_id, key.encode())
+        return row_keys.row_key(MADE.bucket_id, key.encode())
 
     def write(self, name: str, key: str = "k") -> Version:
-        body = body_of(name, 30)
-        self.history.begin(Write(name, "b", key, 0, "n1", 0.0, body=body))
+        body = make_body(name, 30)
+        self.history.begin_write(Write(name, "b", key, 0, "n1", 0.0, body=body))
         return make_draft(write=name.encode(), size=30, etag=etag_of(body), body=body)
 
     def broken(self) -> list[str]:
@@ -92,12 +92,14 @@ def test_records_that_only_grow_are_no_violation() -> None:
     assert drives.tally.exercised["I5"] == 3
     assert drives.tally.exercised["I7"] == 1
     assert drives.registry.dots["w1"] == {(drives.row(), "n1", 1)}
-    assert drives.registry.holders((drives.row(), "n1", 1)) == ["n1", "n2"]
-    assert drives.registry.holders((drives.row(), "n1", 2)) == ["n1"]
-    assert drives.registry.covering(drives.row(), {"n1": 1}) == ["n1"], "n2 shows it still"
-    assert drives.registry.covering(drives.row(), {"n1": 2}) == []
+    assert drives.registry.find_holders((drives.row(), "n1", 1)) == ["n1", "n2"]
+    assert drives.registry.find_holders((drives.row(), "n1", 2)) == ["n1"]
+    assert drives.registry.find_covering_nodes(drives.row(), {"n1": 1}) == ["n1"], (
+        "n2 shows it still"
+    )
+    assert drives.registry.find_covering_nodes(drives.row(), {"n1": 2}) == []
     drives.keep("n2", Record({"n1": 2}))
-    assert drives.registry.covering(drives.row(), {"n1": 2}) == ["n2"]
+    assert drives.registry.find_covering_nodes(drives.row(), {"n1": 2}) == ["n2"]
 
 
 def test_a_dot_of_two_writes_is_a_violation() -> None:
@@ -111,8 +113,8 @@ def test_a_dot_of_two_writes_is_a_violation() -> None:
     assert drives.broken() == []
     drives.keep("n2", put(Record(), drives.write("w2")))
     assert drives.broken() == ["I5"]
-    assert "w1" in drives.tally.violations[0].text
-    assert "w2" in drives.tally.violations[0].text
+    assert "w1" in drives.tally.violations[0].message
+    assert "w2" in drives.tally.violations[0].message
 
 
 def test_a_write_has_one_dot_unless_its_client_sent_it_twice() -> None:
@@ -120,7 +122,7 @@ def test_a_write_has_one_dot_unless_its_client_sent_it_twice() -> None:
     for again in (True, False):
         drives = Drives()
         draft = drives.write("w1")
-        drives.history.writes["w1"].again = again
+        drives.history.writes["w1"].was_retried = again
         first = put(Record(), draft)
         drives.keep("n1", first)
         drives.keep("n2", first)
@@ -195,10 +197,10 @@ def test_a_write_that_only_a_lost_disk_had_is_excused() -> None:
     drives.keep("n1", only)
     drives.keep("n1", both, key="l")
     drives.keep("n2", both, key="l")
-    drives.registry.reread("n1", Spoilt())
+    drives.registry.reload_drive("n1", Spoilt())
     assert drives.registry.losses.lost_writes == {"w1"}
-    assert drives.registry.losses.lost == {drives.row(): [{"n1": 1}]}
-    assert drives.registry.holders((drives.row("l"), "n1", 1)) == ["n2"]
+    assert drives.registry.losses.lost_contexts == {drives.row(): [{"n1": 1}]}
+    assert drives.registry.find_holders((drives.row("l"), "n1", 1)) == ["n2"]
     drives.keep("n1", both, key="l")
     assert drives.broken() == []
 
@@ -243,7 +245,7 @@ def test_a_hint_may_go_only_after_its_target_has_the_record() -> None:
         drives.keep("n1", put(second, drives.write("w3")))
         drives.keep("n2", second if case == "all" else first)
         if case == "put back":
-            drives.registry.noted.forget("n2")
+            drives.registry.hint_checks.forget_drive("n2")
         drives.commit("n1", "hints", hint, b"?", None)
         assert drives.broken() == told, case
 
@@ -254,7 +256,7 @@ def test_a_hint_for_a_removed_node_may_go_if_the_owners_have_the_record_or_a_hin
         drives.registry.owners = owned_by("n1", "n2")
         record = put(Record(), drives.write("w1"))
         drives.keep("n1", record)
-        drives.registry.watch("n3")
+        drives.registry.watch_drive("n3")
         hint = drives.note("n1", "n3")
         drives.registry.mirrors.pop("n3")
         if case == "knows":
@@ -262,7 +264,7 @@ def test_a_hint_for_a_removed_node_may_go_if_the_owners_have_the_record_or_a_hin
         if case == "hint":
             drives.note("n1", "n2")
         if case == "lost":
-            drives.registry.losses.lost[drives.row()] = [dict(record.context)]
+            drives.registry.losses.lost_contexts[drives.row()] = [dict(record.context)]
         drives.commit("n1", "hints", hint, b"?", None)
         assert drives.broken() == told, case
 
@@ -291,8 +293,8 @@ def test_a_row_that_a_restored_disk_had_set_aside_is_corrupt() -> None:
     drives.keep("n1", put(Record(), drives.write("w1")))
     broken = RECORD_ROWS["records"].encode(drives.row(), Record())
     aside = CORRUPTED_ROWS["records"].encode(drives.row(), CorruptedRow(Record(), broken))
-    drives.registry.reread("n1", Spoilt({drives.row(): aside}))
-    assert list(drives.registry.mirrors["n1"].rotten) == [drives.row()]
+    drives.registry.reload_drive("n1", Spoilt({drives.row(): aside}))
+    assert list(drives.registry.mirrors["n1"].corrupt_records) == [drives.row()]
 
 
 def test_the_hints_of_a_removed_disk_are_forgotten() -> None:
@@ -302,9 +304,9 @@ def test_the_hints_of_a_removed_disk_are_forgotten() -> None:
     drives.keep("n2", drives.registry.mirrors["n1"].records[drives.row()])
     drives.note("n1", "n2")
     drives.note("n2", "n1")
-    assert [keeper for keeper, _ in drives.registry.noted.before(1e9)] == ["n1", "n2"]
-    drives.registry.noted.left("n1")
-    assert [keeper for keeper, _ in drives.registry.noted.before(1e9)] == ["n2"]
+    assert [keeper for keeper, _ in drives.registry.hint_checks.written_before(1e9)] == ["n1", "n2"]
+    drives.registry.hint_checks.handle_departure("n1")
+    assert [keeper for keeper, _ in drives.registry.hint_checks.written_before(1e9)] == ["n2"]
 
 
 def test_a_fallback_may_replace_a_delivered_replica_by_a_new_one_in_one_commit() -> None:
@@ -352,7 +354,9 @@ def test_a_deleted_version_that_a_restored_disk_brings_back_is_excused() -> None
         if put_back:
             drives.keep("n2", gone)
             row = drives.row()
-            drives.registry.reread("n2", Spoilt({row: RECORD_ROWS["records"].encode(row, first)}))
+            drives.registry.reload_drive(
+                "n2", Spoilt({row: RECORD_ROWS["records"].encode(row, first)})
+            )
         drives.drop("n1")
         assert drives.broken() == told
-        assert drives.registry.losses.put_back == ({"w1"} if put_back else set())
+        assert drives.registry.losses.restored_writes == ({"w1"} if put_back else set())

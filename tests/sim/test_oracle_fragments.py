@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from dynamo.kernel.model.record import Record, Version
-from dynamo.sim.oracle.disk_mirror import Mirror
+from dynamo.sim.oracle.disk_mirror import DriveMirror
 from dynamo.sim.oracle.fragments import FragmentChecks
 
 pytestmark = pytest.mark.long
@@ -25,8 +25,10 @@ CODED = Record({"a": 2}, (Version("a", 2, 1, b"w", 2, "", chunks=(b"c", b"d"), c
     ],
 )
 def test_a_coded_version_without_fragments(given_up, remaining, is_violation) -> None:
-    registry = Mock(mirrors={"n1": Mirror({b"row": CODED}), "n2": Mirror({b"row": remaining})})
+    registry = Mock(
+        mirrors={"n1": DriveMirror({b"row": CODED}), "n2": DriveMirror({b"row": remaining})}
+    )
     registry.is_gone.return_value, registry.locate().bucket.bucket_id = False, b"b"
-    checks = FragmentChecks(registry, spare={b"b": 1}, given_up=given_up)
-    checks.committed("n1", registry.mirrors["n1"], {"records": {b"row": (None, b"")}})
+    checks = FragmentChecks(registry, min_parity={b"b": 1}, abandoned_members=given_up)
+    checks.handle_commit("n1", registry.mirrors["n1"], {"records": {b"row": (None, b"")}})
     assert registry.broken.called == is_violation

@@ -12,8 +12,8 @@ from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.records import key_index, row_keys
 from dynamo.kernel.storage.records.key_index import IndexEntry
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
-from dynamo.sim.oracle.merkle import AGAIN_S, TreeChecks
-from dynamo.sim.world.memory_tables import DriveReader, StoreView, Table
+from dynamo.sim.oracle.merkle import CHECK_INTERVAL_S, MerkleTreeChecks
+from dynamo.sim.world.memory_tables import DriveReader, MemoryTable, StoreView
 from tests.sim.test_oracle_disk_registry import MADE
 from tests.sim.test_oracle_ring_changes import STEADY, Changing
 
@@ -29,12 +29,12 @@ class Compared(Changing):
         self.rotten: set[str] = set()
         self.trees = {name: MerkleIndex(16, lambda bucket_id: 3) for name in self.names}
         for name, host in self.world.hosts.items():
-            self.trees[name].has_begun, self.trees[name]._cursor = True, None
+            self.trees[name].is_started, self.trees[name]._cursor = True, None
             host.node.merkle_index = self.trees[name]
-            host.machine = SimpleNamespace(paused=False, burden=0.0)
+            host.machine = SimpleNamespace(paused=False, event_cost_s=0.0)
             host.drive = SimpleNamespace(stalled=False, slow=1.0, view=partial(self.disk, name))
-            host.starts = 1
-        self.checks = TreeChecks(self.rings)
+            host.start_count = 1
+        self.checks = MerkleTreeChecks(self.rings)
 
     def count(self, at: str, record: Record) -> None:
         """Enter a record into the tree of a node."""
@@ -44,14 +44,14 @@ class Compared(Changing):
 
     def disk(self, name: str) -> StoreView:
         """Return a view of a node's disk that shows only corrupt rows."""
-        row = row_keys.row(MADE.bucket_id, b"k")
+        row = row_keys.row_key(MADE.bucket_id, b"k")
         data = b"not what was stored" if name in self.rotten else None
-        return StoreView({"records": Table({row: data} if data else {})}, DriveReader())
+        return StoreView({"records": MemoryTable({row: data} if data else {})}, DriveReader())
 
     def look(self) -> list[str]:
         """Return the violations after one more check."""
-        self.world.schedule.now += AGAIN_S
-        self.checks.look()
+        self.world.schedule.now += CHECK_INTERVAL_S
+        self.checks.poll()
         return self.broken()
 
 
@@ -87,7 +87,7 @@ def test_equal_trees_over_different_records_are_a_violation() -> None:
     run.keep("n1", more)
     assert run.look() == [], "they were stored anew"
     assert run.look() == ["I6"]
-    told = run.tally.violations[0].text
+    told = run.tally.violations[0].message
     assert "n1 and n2 are equal" in told
     assert "n1 has [] with context {n1:2} and n2 has [] with context {n1:1}" in told
     assert run.look() == ["I6"]
@@ -111,20 +111,20 @@ def test_the_tree_of_a_node_that_does_not_work_normally_is_not_judged(why: str) 
     differing(run)
     host, layout = run.world.hosts["n1"], run.views["n1"].layout
     host.machine.paused = why == "paused"
-    host.machine.burden = 0.1 if why == "slow" else 0.0
+    host.machine.event_cost_s = 0.1 if why == "slow" else 0.0
     host.drive.stalled = why == "stalled"
     if why == "uncounted":
         run.trees["n1"]._cursor = b""
     if why == "damaged":
-        run.live.damaged["n1"] = 1
+        run.live.damaged_starts["n1"] = 1
     if why == "rotten":
         run.rotten.add("n1")
     if why == "behind":
         run.views["n1"].layout = None
     run.keep("n3", Record({"n1": 2}), table="held")
     assert [run.look() for _ in range(4)][-1] == ["I6"], "n2 and n3 alone"
-    host.machine.paused, host.machine.burden, host.drive.stalled = False, 0.0, False
-    run.trees["n1"]._cursor, host.starts = None, 2
+    host.machine.paused, host.machine.event_cost_s, host.drive.stalled = False, 0.0, False
+    run.trees["n1"]._cursor, host.start_count = None, 2
     run.views["n1"].layout = layout
     run.rotten.clear()
     before = len(run.broken())

@@ -9,8 +9,8 @@ import pytest
 
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.row_codec import STATE
-from dynamo.sim.oracle.operations import CALM_S, OperationChecks
-from dynamo.sim.world.history import BucketChange, Listing, ObservedRead, Outcomes, Write
+from dynamo.sim.oracle.operations import FAULT_FREE_S, OperationChecks
+from dynamo.sim.world.history import BucketChange, Listing, ObservedRead, RequestResult, Write
 from tests.sim.test_oracle_disk_registry import MADE, Drives, Spoilt, put
 
 pytestmark = pytest.mark.long
@@ -25,8 +25,8 @@ class Run(Drives):
         super().__init__()
         self.nodes: Any = SimpleNamespace(
             world=SimpleNamespace(calm_since=CALM),
-            is_well=lambda entry: False,
-            is_whole=lambda: False,
+            is_all_up=lambda entry: False,
+            is_recovered=lambda: False,
             is_outdated=lambda name, change: True,
             serves=lambda name, since: True,
         )
@@ -36,15 +36,15 @@ class Run(Drives):
         seen = more.pop("seen", ())
         write = Write(
             name, "strict", "k", 0, "n1", begun,
-            seen=None if seen is None else frozenset(seen), body=name.encode(), **more,
+            covered_writes=None if seen is None else frozenset(seen), body=name.encode(), **more,
         )  # fmt: skip
-        self.history.begin(write)
-        write.outcome, write.ended = "acked", ended
+        self.history.begin_write(write)
+        write.outcome, write.ended_at = "acked", ended
         return write
 
     def read(self, shown: str, begun: float, ended: float, **more: Any) -> None:
         ids = frozenset(shown.split())
-        self.live.read(ObservedRead("strict", "k", 0, "n2", begun, ended, ids, **more))
+        self.live.on_read(ObservedRead("strict", "k", 0, "n2", begun, ended, ids, **more))
 
 
 def test_an_acknowledged_write_on_too_few_disks_is_a_violation() -> None:
@@ -55,10 +55,10 @@ def test_an_acknowledged_write_on_too_few_disks_is_a_violation() -> None:
     run.history.by_etag[draft.etag] = write
     record = put(Record(), draft)
     run.keep("n1", record)
-    run.live.wrote(write)
+    run.live.on_write(write)
     assert run.broken() == ["I10"]
     run.keep("n2", record, table="held")
-    run.live.wrote(write)
+    run.live.on_write(write)
     assert run.broken() == ["I10"]
     assert run.tally.exercised["I10"] == 2
 
@@ -71,7 +71,7 @@ def test_a_write_whose_answer_came_after_its_replacement_is_not_judged() -> None
     run.history.by_etag[draft.etag] = write
     run.keep("n1", put(Record(), draft))
     run.did("w2", 2, 3, seen=("w1",), deletes=True)
-    run.live.wrote(write)
+    run.live.on_write(write)
     assert run.broken() == []
 
 
@@ -79,12 +79,12 @@ def test_a_write_that_was_replaced_in_its_own_commit_is_found_by_its_dot() -> No
     """The response to the client names the dot. If it does not, the write is not judged."""
     run = Run()
     write = run.did("w1", 0, 1)
-    run.live.wrote(write)
+    run.live.on_write(write)
     assert (run.broken(), run.tally.exercised["I10"]) == ([], 0)
     write.bucket, write.version = "b", "n1.7"
-    assert run.live.holders(write) == []
+    assert run.live.find_holders(write) == []
     run.keep("n1", Record({"n1": 8}))
-    assert run.live.holders(write) == ["n1"]
+    assert run.live.find_holders(write) == ["n1"]
 
 
 def test_a_disk_that_was_lost_during_a_write_counts_as_having_it() -> None:
@@ -94,11 +94,11 @@ def test_a_disk_that_was_lost_during_a_write_counts_as_having_it() -> None:
     draft = run.write("w9")
     run.history.by_etag[draft.etag] = write
     run.keep("n1", put(Record(), draft))
-    run.live.spoiled["n2"] = 5.5
-    run.live.wrote(write)
+    run.live.data_lost_at["n2"] = 5.5
+    run.live.on_write(write)
     assert run.broken() == []
-    run.live.spoiled["n2"] = 4.0
-    run.live.wrote(write)
+    run.live.data_lost_at["n2"] = 4.0
+    run.live.on_write(write)
     assert run.broken() == ["I10"]
 
 
@@ -141,13 +141,13 @@ def test_a_strict_read_may_miss_a_write_if_a_disk_was_emptied() -> None:
     """
     run = Run()
     run.did("w1", 0, 1)
-    run.live.spoiled["n2"] = 1.5
+    run.live.data_lost_at["n2"] = 1.5
     run.read("", 2, 3)
     assert run.broken() == ["I9", "I22"]
-    run.live.emptied["n2"] = 1.5
+    run.live.wiped_at["n2"] = 1.5
     run.read("", 2, 3)
     assert run.broken() == ["I9", "I22"]
-    assert run.live.excused["disk lost"] == 2
+    assert run.live.exemptions["disk lost"] == 2
 
 
 def test_a_strict_read_may_miss_a_write_with_a_smaller_w() -> None:
@@ -165,15 +165,15 @@ def test_a_strict_listing_shows_every_key_once_and_as_it_was_written() -> None:
     """Invariants I9, I12 and I2."""
     run = Run()
     write = run.did("w1", 0, 1)
-    run.live.listed(listing(("k", write.etag)))
+    run.live.on_listing(listing(("k", write.etag)))
     assert run.broken() == []
-    run.live.listed(listing())
+    run.live.on_listing(listing())
     assert run.broken() == ["I9"]
-    run.live.listed(listing(begun=0.5))
+    run.live.on_listing(listing(begun=0.5))
     assert run.broken() == ["I9"]
-    run.live.listed(listing(("k", "other")))
+    run.live.on_listing(listing(("k", "other")))
     assert run.broken() == ["I9", "I2"]
-    run.live.listed(listing(("k", write.etag), ("k", write.etag)))
+    run.live.on_listing(listing(("k", write.etag), ("k", write.etag)))
     assert run.broken() == ["I9", "I2", "I12"]
 
 
@@ -182,7 +182,7 @@ def test_a_strict_listing_shows_a_folder_exactly_while_it_has_a_file() -> None:
 
     def broken_by(*folders: str, begun: float) -> list[str]:
         known = len(run.broken())
-        run.live.listed(Listing("strict", "n2", begun, begun + 1, (), None, None, "k", folders))
+        run.live.on_listing(Listing("strict", "n2", begun, begun + 1, (), None, None, "k", folders))
         return run.broken()[known:]
 
     run = Run()
@@ -207,33 +207,33 @@ def test_only_a_file_whose_record_was_damaged_may_be_listed_as_unreadable() -> N
     )
     run.registry.buckets["strict"] = run.registry.buckets["b"]
     for damaged in (run.row() + b"2", run.row()):
-        run.registry.reread("n1", Spoilt({damaged: b"damaged"}))
+        run.registry.reload_drive("n1", Spoilt({damaged: b"damaged"}))
         for each in listings:
-            run.live.listed(each)
+            run.live.on_listing(each)
         assert run.broken() == ["I2", "I9"]
-    assert run.live.excused == {"listed after damage": 2}
+    assert run.live.exemptions == {"listed after damage": 2}
 
 
-def ended(begun: float, status: int, word: str = "", patience: float = 12.0) -> Outcomes:
-    return Outcomes("get", "n1", "b/k", begun, begun + 1, status, word, patience)
+def ended(begun: float, status: int, word: str = "", patience: float = 12.0) -> RequestResult:
+    return RequestResult("get", "n1", "b/k", begun, begun + 1, status, word, patience)
 
 
 def test_a_failed_request_is_a_violation_if_there_was_no_fault_for_a_while() -> None:
     """Invariant I15. Requests with a short timeout are excepted."""
     run = Run()
-    later = CALM + CALM_S
+    later = CALM + FAULT_FREE_S
     for fine in (ended(later, 200), ended(later, 404), ended(later, 409)):
-        run.live.ended(fine)
-    stale = Outcomes("get", "n1", "b/k", later, later, 0, "lost", 12.0, stale=True)
+        run.live.on_result(fine)
+    stale = RequestResult("get", "n1", "b/k", later, later, 0, "lost", 12.0, stale=True)
     for excused in (ended(later - 1, 503), ended(later, 503, patience=1.0), stale):
-        run.live.ended(excused)
+        run.live.on_result(excused)
     assert run.broken() == []
-    run.live.ended(ended(later, 503))
-    run.live.ended(ended(later, 0, "lost"))
-    run.live.ended(ended(later, 500))
+    run.live.on_result(ended(later, 503))
+    run.live.on_result(ended(later, 0, "lost"))
+    run.live.on_result(ended(later, 500))
     assert run.broken() == ["I15"] * 3
     run.nodes.world.calm_since = None
-    run.live.ended(ended(later, 503))
+    run.live.on_result(ended(later, 503))
     assert run.broken() == ["I15"] * 3
 
 
@@ -245,14 +245,14 @@ def test_files_of_a_deleted_bucket_must_not_return_in_a_new_one_of_its_name() ->
     """
     for alone, begun, told in ((True, 40, ["I3"]), (True, 20.5, []), (False, 40, [])):
         run = Run()
-        run.nodes.is_whole, run.nodes.recovered_since = lambda: True, 0.0
+        run.nodes.is_recovered, run.nodes.recovered_since = lambda: True, 0.0
         gone = STATE.encode(b"b", MADE.delete(2))
         for name in ("n1", "n2"):
             run.commit(name, "buckets", b"b", None, gone)
         old, new = run.did("w1", 0, 1), run.did("w2", 20, 22)
-        run.history.at["b", "k"] = [old, new]
-        run.live.changed(BucketChange("b", True, 20.0, 21.0, "acked", alone))
-        run.live.read(ObservedRead("b", "k", 0, "n2", begun, begun + 1, frozenset(("w2",))))
+        run.history.writes_by_file["b", "k"] = [old, new]
+        run.live.on_bucket_change(BucketChange("b", True, 20.0, 21.0, "acked", alone))
+        run.live.on_read(ObservedRead("b", "k", 0, "n2", begun, begun + 1, frozenset(("w2",))))
         assert run.broken() == []
-        run.live.read(ObservedRead("b", "k", 0, "n2", begun, begun + 1, frozenset(("w1",))))
+        run.live.on_read(ObservedRead("b", "k", 0, "n2", begun, begun + 1, frozenset(("w1",))))
         assert run.broken() == told

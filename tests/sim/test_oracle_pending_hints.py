@@ -7,8 +7,8 @@ import pytest
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.records import hints
 from dynamo.kernel.storage.row_codec import HINT, Hint
-from dynamo.sim.oracle.pending_hints import PendingHintChecks, Shown
-from dynamo.sim.oracle.visibility import Visibility
+from dynamo.sim.oracle.pending_hints import PendingHintChecks, VisibleVersions
+from dynamo.sim.oracle.visibility import ArrivalTimes
 from tests.sim.test_oracle_disk_registry import MADE, Spoilt, put
 from tests.sim.test_oracle_operations import Run
 from tests.sim.test_oracle_quiescent import at_rest
@@ -20,15 +20,15 @@ LATER = 2000.0
 
 
 def test_a_version_is_everywhere_once_every_owner_has_it() -> None:
-    arrivals = Visibility()
-    arrivals.note(DOT, "n1", 5.0)
-    assert not arrivals.everywhere(DOT, ("n1", "n2"), 10.0, {})
-    arrivals.note(DOT, "n2", 8.0)
-    assert arrivals.everywhere(DOT, ("n1", "n2"), 10.0, {})
-    assert not arrivals.everywhere(DOT, ("n1", "n2"), 7.0, {})
-    assert not arrivals.everywhere(DOT, (), 10.0, {})
-    assert arrivals.everywhere(DOT, ("n1", "n2"), 10.0, {"n2": 9.0})
-    assert not arrivals.everywhere(DOT, ("n1", "n2"), 10.0, {"n1": 9.0, "n2": 9.0})
+    arrivals = ArrivalTimes()
+    arrivals.record_arrival(DOT, "n1", 5.0)
+    assert not arrivals.is_on_all_owners(DOT, ("n1", "n2"), 10.0, {})
+    arrivals.record_arrival(DOT, "n2", 8.0)
+    assert arrivals.is_on_all_owners(DOT, ("n1", "n2"), 10.0, {})
+    assert not arrivals.is_on_all_owners(DOT, ("n1", "n2"), 7.0, {})
+    assert not arrivals.is_on_all_owners(DOT, (), 10.0, {})
+    assert arrivals.is_on_all_owners(DOT, ("n1", "n2"), 10.0, {"n2": 9.0})
+    assert not arrivals.is_on_all_owners(DOT, ("n1", "n2"), 10.0, {"n1": 9.0, "n2": 9.0})
 
 
 def on_disks(run: Run, *names: str) -> None:
@@ -51,7 +51,7 @@ def test_a_version_that_every_owner_has_is_in_every_read(
     """Invariant I9 with R=1. It holds while all nodes see each other."""
     run = Run()
     on_disks(run, *disks)
-    run.nodes.is_well, run.nodes.all_up_since = lambda entry: well, 100.0
+    run.nodes.is_all_up, run.nodes.all_up_since = lambda entry: well, 100.0
     run.read("w1", LATER, LATER + 1, r=1)
     assert run.broken() == []
     run.read("", LATER, LATER + 1, r=1)
@@ -64,8 +64,8 @@ def returned(run: Run, now: float = LATER) -> PendingHintChecks:
     return PendingHintChecks(checks)
 
 
-def shown(ids: str, r: int, *, newest: bool = False) -> Shown:
-    return Shown("n2", ("strict", "k"), r, frozenset(ids.split()), newest)
+def shown(ids: str, r: int, *, newest: bool = False) -> VisibleVersions:
+    return VisibleVersions("n2", ("strict", "k"), r, frozenset(ids.split()), newest)
 
 
 def test_a_write_of_a_quorum_is_shown_as_soon_as_all_nodes_are_back() -> None:
@@ -102,12 +102,12 @@ def test_an_owner_with_a_pending_hint_must_not_answer_that_a_file_is_missing(
     run = Run()
     on_disks(run, "n1")
     run.watch("n3")
-    run.registry.away = lambda name, other: away and (name, other) == (holder, "n2")
+    run.registry.is_seen_down = lambda name, other: away and (name, other) == (holder, "n2")
     place = hints.hint_row("n2", MADE.bucket_id, b"k")
     hint = HINT.encode(place, Hint(0, MADE.bucket_id, b"k"))
     run.commit(holder, "hints", place, None, hint)
-    (write,) = run.history.at["strict", "k"]
-    assert returned(run, now)._is_known_of(write) == known
+    (write,) = run.history.writes_by_file["strict", "k"]
+    assert returned(run, now)._is_expected_by_owners(write) == known
     returned(run, now)._check_current(shown("", 1), {write.id} if known else set())
     assert run.broken() == (["I1"] if known else [])
 
@@ -119,11 +119,11 @@ def test_a_hint_that_is_written_again_still_shows_that_its_target_was_down() -> 
     hint = HINT.encode(place, Hint(0, MADE.bucket_id, b"k"))
     row, *_ = next(iter(run.registry.dots["w1"]))
     for away, missed in ((True, True), (False, True)):
-        run.registry.away = lambda name, other, away=away: away  # type: ignore[misc]
+        run.registry.is_seen_down = lambda name, other, away=away: away  # type: ignore[misc]
         run.commit("n1", "hints", place, None, hint)
-        assert run.registry.missed((row, "n1", 1), "n2") == missed
+        assert run.registry.is_hinted_while_down((row, "n1", 1), "n2") == missed
     run.commit("n1", "hints", place, hint, None)
-    assert not run.registry.missed((row, "n1", 1), "n2")
+    assert not run.registry.is_hinted_while_down((row, "n1", 1), "n2")
 
 
 def test_only_rows_with_a_hint_for_an_owner_are_read() -> None:
@@ -134,7 +134,7 @@ def test_only_rows_with_a_hint_for_an_owner_are_read() -> None:
     run.note("n1", "n2", "told")
     run.note("n1", "n3", "left")
     rows = [run.row(key) for key in ("told", "left", "lost")]
-    assert returned(run).hinted([*rows, b"nobody's"]) == [run.row("told")]
+    assert returned(run).hinted_rows([*rows, b"nobody's"]) == [run.row("told")]
 
 
 def test_a_replaced_version_is_not_shown_once_all_nodes_are_back() -> None:
@@ -155,19 +155,19 @@ def test_a_write_counts_as_readable_if_a_reachable_owner_has_it() -> None:
     """
     run = Run()
     on_disks(run, "n1")
-    (write,) = run.history.at["strict", "k"]
-    write.ended = 1001.0
+    (write,) = run.history.writes_by_file["strict", "k"]
+    write.ended_at = 1001.0
     checks = returned(run)
-    assert checks._is_there(write, ("n2",), checks.rest.world.schedule.now, 2)
-    assert not checks._is_there(write, ("n1",), checks.rest.world.schedule.now, 2)
-    assert checks._is_there(write, ("n2", "n3"), checks.rest.world.schedule.now, 1)
-    assert not checks._is_there(write, ("n3",), checks.rest.world.schedule.now, 1)
-    run.live.spoiled["n1"] = LATER
-    assert not checks._is_there(write, ("n2",), checks.rest.world.schedule.now, 2)
+    assert checks._must_be_visible(write, ("n2",), checks.idle_checks.world.schedule.now, 2)
+    assert not checks._must_be_visible(write, ("n1",), checks.idle_checks.world.schedule.now, 2)
+    assert checks._must_be_visible(write, ("n2", "n3"), checks.idle_checks.world.schedule.now, 1)
+    assert not checks._must_be_visible(write, ("n3",), checks.idle_checks.world.schedule.now, 1)
+    run.live.data_lost_at["n1"] = LATER
+    assert not checks._must_be_visible(write, ("n2",), checks.idle_checks.world.schedule.now, 2)
 
 
 def test_a_wiped_drive_holds_no_versions() -> None:
     run = Run()
     on_disks(run, "n1", "n2")
-    run.registry.reread("n1", Spoilt())
-    assert run.registry.holders((run.row(), "n1", 1)) == ["n2"]
+    run.registry.reload_drive("n1", Spoilt())
+    assert run.registry.find_holders((run.row(), "n1", 1)) == ["n2"]

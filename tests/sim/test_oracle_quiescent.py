@@ -10,10 +10,10 @@ import attrs
 import msgspec
 import pytest
 
-from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
+from dynamo.kernel.coordinator.buckets.bucket_totals import CACHE_S
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.records import actor_epochs
-from dynamo.kernel.storage.records.chunk_pins import ChunkUses
+from dynamo.kernel.storage.records.chunk_pins import ChunkPins
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.oracle.listings import ListingChecks
@@ -50,7 +50,7 @@ def judge(run: Run, shown: str, bucket: str = "strict") -> list[str]:
     """Return the violations of this read at rest."""
     before = len(run.broken())
     read = ObservedRead(bucket, "k", 0, "n1", 90, 91, frozenset(shown.split()), r=1)
-    rest(run).judge(read)
+    rest(run).check_read(read)
     return run.broken()[before:]
 
 
@@ -64,7 +64,7 @@ def test_an_acknowledged_version_that_is_not_shown_is_a_violation() -> None:
     assert judge(run, "w2") == ["I1"]
     run.registry.losses.lost_writes.add("w3")
     assert judge(run, "w2") == []
-    assert run.live.excused == {"disk lost": 1}
+    assert run.live.exemptions == {"disk lost": 1}
 
 
 def test_a_deleted_version_that_is_shown_is_a_violation() -> None:
@@ -84,9 +84,9 @@ def test_a_lost_disk_excuses_only_deletes_that_no_other_disk_knew() -> None:
     run.keep("n1", put(Record(), draft))
     run.did("d", 2, 3, seen=("w1",), deletes=True)
     assert judge(run, "w1") == ["I3"]
-    run.registry.losses.lost[run.row()] = [{"n2": 4}]
+    run.registry.losses.lost_contexts[run.row()] = [{"n2": 4}]
     assert judge(run, "w1") == ["I3"]
-    run.registry.losses.lost[run.row()] = [{"n1": 1}]
+    run.registry.losses.lost_contexts[run.row()] = [{"n1": 1}]
     assert judge(run, "w1") == []
 
 
@@ -109,11 +109,13 @@ def test_a_delete_is_lost_with_the_only_disk_that_knew_it(end: str, also: bool) 
         run.keep("n3", deleted, table="held")
     assert judge(run, "w1") == ["I3"]
     if end == "wiped":
-        run.registry.reread("n1", Spoilt())
+        run.registry.reload_drive("n1", Spoilt())
     else:
-        run.registry.gone_with(run.row(), run.registry.mirrors.pop("n1").known(run.row()))
+        run.registry.record_lost_row(
+            run.row(), run.registry.mirrors.pop("n1").merged_record(run.row())
+        )
     assert judge(run, "w1") == (["I3"] if also else [])
-    assert run.live.excused == ({} if also else {"disk lost": 1})
+    assert run.live.exemptions == ({} if also else {"disk lost": 1})
 
 
 def test_a_file_that_was_created_again_after_a_delete_must_be_shown() -> None:
@@ -129,7 +131,7 @@ def test_a_file_that_was_created_again_after_a_delete_must_be_shown() -> None:
 def test_lww_bucket_shows_only_the_newest_version() -> None:
     """The newest version has the highest stamp on any disk."""
     run = Run()
-    run.history.at[("latest", "k")] = []
+    run.history.writes_by_file[("latest", "k")] = []
     assert judge(run, "", "latest") == []
     assert judge(run, "w1", "latest") == ["I1"]
 
@@ -139,9 +141,9 @@ def test_different_records_at_the_owners_are_found() -> None:
     run = Run()
     first = put(Record(), run.write("w1"))
     run.keep("n1", first)
-    assert rest(run).unequal([run.row()]) == [run.row()]
+    assert rest(run).diverged_rows([run.row()]) == [run.row()]
     run.keep("n2", first)
-    assert rest(run).unequal([run.row()]) == []
+    assert rest(run).diverged_rows([run.row()]) == []
 
 
 def test_without_anti_entropy_one_owner_may_have_a_purged_tombstone_again() -> None:
@@ -151,37 +153,37 @@ def test_without_anti_entropy_one_owner_may_have_a_purged_tombstone_again() -> N
     run.keep("n1", tombstone)
     run.keep("n2", Record())
     alone = rest(run, hints_only=True)
-    assert alone.unequal([run.row()]) == [run.row()], "it was never purged"
+    assert alone.diverged_rows([run.row()]) == [run.row()], "it was never purged"
     run.drop("n1")
     run.keep("n1", tombstone)
-    assert alone.unequal([run.row()]) == []
-    assert rest(run).unequal([run.row()]) == [run.row()]
+    assert alone.diverged_rows([run.row()]) == []
+    assert rest(run).diverged_rows([run.row()]) == [run.row()]
     run.keep("n1", put(tombstone, draft, "n2"))
-    assert alone.unequal([run.row()]) == [run.row()]
+    assert alone.diverged_rows([run.row()]) == [run.row()]
     run.keep("n2", put(Record(), draft, "n2"))
-    assert alone.unequal([run.row()]) == []
+    assert alone.diverged_rows([run.row()]) == []
     assert run.broken() == []
 
 
 def test_version_revived_by_a_restored_disk_is_excused_in_lww_buckets() -> None:
     """Invariant I1. The tombstone was purged, so no node knew that the version was deleted."""
     run = Run()
-    run.history.at[("latest", "k")] = []
+    run.history.writes_by_file[("latest", "k")] = []
     assert judge(run, "w1", "latest") == ["I1"]
-    run.registry.losses.put_back.add("w1")
+    run.registry.losses.restored_writes.add("w1")
     assert judge(run, "w1", "latest") == []
-    assert run.live.excused == {"put back": 1}
+    assert run.live.exemptions == {"put back": 1}
 
 
 class StubNode:
-    """A world with one host, as far as `_freed`, `_timers` and `_count` need it."""
+    """A world with one host, as far as `_check_chunks_freed`, `_timers` and `_check_totals` need it."""
 
     def __init__(self) -> None:
         self.chunks: dict[bytes, float] = {}
         self.pending_calls: list[str] = []
         self.meta: dict[bytes, bytes] = {}
         self.starts = 1
-        self.uses = ChunkUses()
+        self.uses = ChunkPins()
         self.drive = self.reactor = self.machine = self.schedule = self.node = self.records = self
         self.kernel = self.background = self.runner = self
         self.state = "idle"
@@ -202,7 +204,7 @@ class StubNode:
         """Return no rows: this node has counted no files."""
         return iter(())
 
-    def placed(self, digest: bytes) -> float | None:
+    def stored_at(self, digest: bytes) -> float | None:
         at = self.chunks.get(digest)
         return None if at is None else at + START_S
 
@@ -219,13 +221,13 @@ def test_a_chunk_that_no_record_references_any_more_must_be_deleted() -> None:
     """Invariant I6. A chunk that was stored later may stay, because its write may have failed."""
     run = Run()
     checks, there = at_rest(run)
-    run.registry.mirrors["n1"].unnamed[b"chunk"] = 10.0
-    checks._freed("n1")
+    run.registry.mirrors["n1"].unreferenced_at[b"chunk"] = 10.0
+    checks._check_chunks_freed("n1")
     there.chunks[b"chunk"] = 11.0
-    checks._freed("n1")
+    checks._check_chunks_freed("n1")
     assert run.broken() == []
     there.chunks[b"chunk"] = 9.0
-    checks._freed("n1")
+    checks._check_chunks_freed("n1")
     assert run.broken() == ["I6"]
 
 
@@ -233,46 +235,46 @@ def test_a_chunk_of_a_running_download_may_stay() -> None:
     """The node that reads it may have died, and is given some time."""
     run = Run()
     checks, there = at_rest(run)
-    run.registry.mirrors["n1"].unnamed[b"chunk"] = 10.0
+    run.registry.mirrors["n1"].unreferenced_at[b"chunk"] = 10.0
     there.chunks[b"chunk"] = 9.0
     there.uses.renew_reader("reader", [b"chunk"], 300.0)
-    checks._freed("n1")
+    checks._check_chunks_freed("n1")
     assert run.broken() == []
-    assert run.live.excused == {"chunks of a download": 1}
+    assert run.live.exemptions == {"chunks of a download": 1}
 
 
 def test_the_checks_wait_for_a_chunk_only_while_its_node_cannot_know_that_it_is_unused() -> None:
     run = Run()
     checks, there = at_rest(run)
     there.state = "running"
-    assert not checks.is_freeing()
-    run.registry.mirrors["n1"].unnamed[b"chunk"] = 10.0
+    assert not checks.is_freeing_chunks()
+    run.registry.mirrors["n1"].unreferenced_at[b"chunk"] = 10.0
     there.chunks[b"chunk"] = 9.0
-    assert checks.is_freeing()
+    assert checks.is_freeing_chunks()
     there.state = "idle"
     there.uses.add_upload(b"chunk", b"of a client")
-    assert not checks.is_freeing()
+    assert not checks.is_freeing_chunks()
     there.uses.add_upload(b"chunk")
-    assert checks.is_freeing()
+    assert checks.is_freeing_chunks()
 
 
 def test_a_chunk_of_a_corrupt_record_may_stay_until_the_next_start() -> None:
     run = Run()
     checks, there = at_rest(run)
     mirror = run.registry.mirrors["n1"]
-    mirror.unnamed[b"chunk"] = 10.0
+    mirror.unreferenced_at[b"chunk"] = 10.0
     there.chunks[b"chunk"] = 9.0
-    mirror.pinned.add(b"chunk")
-    run.live.damaged["n1"] = 1
-    checks._freed("n1")
+    mirror.pinned_chunks.add(b"chunk")
+    run.live.damaged_starts["n1"] = 1
+    checks._check_chunks_freed("n1")
     assert run.broken() == []
-    assert run.live.excused == {"chunks after damage": 1}
+    assert run.live.exemptions == {"chunks after damage": 1}
     there.starts = 2
-    there.meta[actor_epochs.DOUBTFUL] = b""  # The record was still corrupt at that start.
-    checks._freed("n1")
+    there.meta[actor_epochs.RECOUNT_REQUEST] = b""  # The record was still corrupt at that start.
+    checks._check_chunks_freed("n1")
     assert run.broken() == []
     there.meta.clear()
-    checks._freed("n1")
+    checks._check_chunks_freed("n1")
     assert run.broken() == ["I6"]
 
 
@@ -283,11 +285,11 @@ def test_only_the_chunks_of_a_corrupt_row_are_excused() -> None:
     run.keep("n1", record)
     run.keep("n2", record)
     data = RECORD_ROWS["records"].encode(row, record)
-    assert run.registry.reread("n1", Spoilt({row: data[:-1]}))
-    assert not run.registry.reread("n2", Spoilt({row: data}))
-    assert not run.registry.reread("n2", Spoilt())
-    assert run.registry.mirrors["n1"].pinned == {b"d" * 32}
-    assert run.registry.mirrors["n2"].pinned == set()
+    assert run.registry.reload_drive("n1", Spoilt({row: data[:-1]}))
+    assert not run.registry.reload_drive("n2", Spoilt({row: data}))
+    assert not run.registry.reload_drive("n2", Spoilt())
+    assert run.registry.mirrors["n1"].pinned_chunks == {b"d" * 32}
+    assert run.registry.mirrors["n2"].pinned_chunks == set()
 
 
 def test_quiescent_node_has_few_pending_timers() -> None:
@@ -307,18 +309,20 @@ def test_a_wrong_number_of_keys_is_a_violation() -> None:
     """Invariant I12."""
     run = Run()
     checks, there = at_rest(run)
-    there.meta[actor_epochs.DOUBTFUL] = b""  # The node's own doubt is no excuse without damage.
+    there.meta[actor_epochs.RECOUNT_REQUEST] = (
+        b""  # The node's own doubt is no excuse without damage.
+    )
     first = put(Record(), run.write("w1"))
     run.keep("n1", first)
     listing = ListingChecks(checks)
-    listing._count("n1", (1, 30))
+    listing._check_totals("n1", (1, 30))
     assert run.broken() == []
-    listing._count("n1", (0, 30))
+    listing._check_totals("n1", (0, 30))
     assert run.broken() == ["I12"]
-    run.live.damaged["n1"] = 1
-    listing._count("n1", (0, 30))
+    run.live.damaged_starts["n1"] = 1
+    listing._check_totals("n1", (0, 30))
     assert run.broken() == ["I12"]
-    assert run.live.excused == {"totals after damage": 1}
+    assert run.live.exemptions == {"totals after damage": 1}
 
 
 class Reported(ListingChecks):
@@ -343,10 +347,10 @@ def test_a_wrong_number_of_files_is_a_violation_unless_it_is_two_seconds_old() -
     run = Run()
     for counts in ((4,), (3, 4)):
         reported = Reported(run, *counts)
-        reported._bucket_totals(Counter(strict=4))
+        reported._check_bucket_totals(Counter(strict=4))
         assert (run.broken(), reported.counts) == ([], [])
-        assert reported.waited == (FRESH_S if len(counts) > 1 else 0.0)
-    Reported(run, 3, 3)._bucket_totals(Counter(strict=4))
+        assert reported.waited == (CACHE_S if len(counts) > 1 else 0.0)
+    Reported(run, 3, 3)._check_bucket_totals(Counter(strict=4))
     assert run.broken() == ["I12"]
 
 

@@ -12,7 +12,7 @@ from dynamo.kernel.coordinator.read_repair import ReadRepair
 from dynamo.kernel.model.record import Record
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.oracle.oracle import Oracle
-from dynamo.sim.oracle.read_repair import TASKS, RepairChecks
+from dynamo.sim.oracle.read_repair import TASKS, ReadRepairChecks
 from dynamo.sim.world.world import World
 from tests.sim.test_oracle import Run as WholeRun
 from tests.sim.test_oracle_disk_registry import put
@@ -72,7 +72,7 @@ class Stale(Run):
         self.mends: Callable[[], None] = lambda: None
         there: Any = Asking(lambda: self.read_now(answered), refuses)
         self.there = there
-        self.checks = RepairChecks(Rest(there, self.live, there, rings=unchanged(self)))
+        self.checks = ReadRepairChecks(Rest(there, self.live, there, rings=unchanged(self)))
 
     def read_now(self, answered: str) -> str:
         self.there.later.append(self.mends)
@@ -81,7 +81,7 @@ class Stale(Run):
     def judge(self) -> list[str]:
         """Return the violations after a read was tried."""
         self.checks.pause()
-        self.checks.mended([self.row()])
+        self.checks.check_repaired([self.row()])
         self.checks.resume()
         return self.broken()
 
@@ -112,7 +112,7 @@ def test_the_check_waits_for_a_repair_that_is_still_running() -> None:
 def test_an_owner_that_is_still_stale_after_a_read_is_a_violation() -> None:
     run = Stale()
     assert run.judge() == ["I6"]
-    assert "n2 still has [] with context {}" in run.tally.violations[0].text
+    assert "n2 still has [] with context {}" in run.tally.violations[0].message
 
 
 def test_after_a_read_an_owner_needs_at_least_the_whole_record() -> None:

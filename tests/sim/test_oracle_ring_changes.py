@@ -41,7 +41,7 @@ class Changing(Run):
         views = {n: SimpleNamespace(name=n, layout=NONE) for n in self.names}
         for view in views.values():
             view.is_healthy = lambda name: name in self.up
-            view.is_doubtful = lambda name: False
+            view.is_suspected = lambda name: False
             view.layouts = SimpleNamespace(acked_version=4, synced=0)
             view.joined = True
         whole = {n: SimpleNamespace(refilling=False) for n in self.names}
@@ -57,17 +57,20 @@ class Changing(Run):
             schedule=SimpleNamespace(now=-100.0),
             trace=SimpleNamespace(add=lambda *told: None),
         )  # fmt: skip
-        world.present = lambda: [n for n in self.names if n not in world.absent]
-        world.wanted_of = lambda host: (host,)
+        world.present_nodes = lambda: [n for n in self.names if n not in world.absent]
+        world.configured_members = lambda host: (host,)
         self.world = world
-        self._hooks.update({n: self.registry.watch(n) for n in ("n3", "n4")})
+        self._hooks.update({n: self.registry.watch_drive(n) for n in ("n3", "n4")})
         self.rings = RingChecks(world, self.live)
-        self.registry.adopted, self.registry.cleared = self.rings.adopted, self.rings.cleared
-        self.live.by_all_rings = self.rings.by_all_rings
+        self.registry.on_layout_adopted, self.registry.may_drop_record = (
+            self.rings.record_adoption,
+            self.rings.may_drop_record,
+        )
+        self.live.check_ring_quorums = self.rings.check_ring_quorums
 
     def adopt(self, layout: Layout, *names: str) -> None:
         """Let these nodes, or all, store the layout and use it."""
-        for name in names or self.world.present():
+        for name in names or self.world.present_nodes():
             data = META.seal(LAYOUT_ROW, LAYOUT.encode(layout))
             self.commit(name, "meta", LAYOUT_ROW, None, data)
             self.views[name].layout = layout
@@ -77,7 +80,7 @@ class Changing(Run):
         write = self.did("w1", 0, 1, w=1)
         draft = self.write("w9")
         self.history.by_etag[draft.etag] = write
-        self.history.at.setdefault(("b", "k"), []).append(write)
+        self.history.writes_by_file.setdefault(("b", "k"), []).append(write)
         record = put(Record(), draft)
         for name in names:
             self.keep(name, record)
@@ -141,8 +144,8 @@ def test_a_former_owner_may_drop_a_record_once_all_owners_have_it() -> None:
         if layout is GOING:
             run.adopt(GOING, "n1")
         else:
-            run.rings._held["n1"] = layout
-            run.rings._before["n1"] = AFTER
+            run.rings._current_layouts["n1"] = layout
+            run.rings._previous_layouts["n1"] = AFTER
         run.drop("n1")
         assert run.broken() == told, (layout.stage, holders)
 
@@ -153,37 +156,37 @@ def test_a_former_owner_may_drop_a_record_that_is_corrupt_at_an_owner() -> None:
         run = Changing()
         run.adopt(STEADY)
         record, row = run.put("n1", "n2", "n3", "n4"), run.row()
-        run.registry.reread("n2", Spoilt({} if left is None else {row: left}))
+        run.registry.reload_drive("n2", Spoilt({} if left is None else {row: left}))
         if left is not None:
             aside = CORRUPTED_ROWS["records"].encode(
                 row, CorruptedRow(Record(), left, is_unrecoverable=False)
             )
             run.commit("n2", "records", row, left, aside)
-        run.rings._held["n1"] = run.rings._before["n1"] = AFTER
+        run.rings._current_layouts["n1"] = run.rings._previous_layouts["n1"] = AFTER
         run.drop("n1")
         assert run.broken() == told
         run.keep("n2", record)
-        assert not run.registry.mirrors["n2"].rotten
+        assert not run.registry.mirrors["n2"].corrupt_records
 
 
 def test_a_node_that_keeps_an_unowned_record_at_quiescence_is_a_violation() -> None:
     run = Changing()
     run.adopt(AFTER, "n2", "n3", "n4")
     run.put("n1", "n2", "n3", "n4")
-    run.rings.uncleared([run.row()])
+    run.rings.check_no_strays([run.row()])
     assert run.broken() == ["I16"]
-    assert run.rings.strangers(run.row()) == ["n1"]
+    assert run.rings.stray_holders(run.row()) == ["n1"]
 
 
 def test_all_nodes_must_reach_one_steady_layout() -> None:
     run = Changing()
     run.adopt(COMING)
-    assert run.rings.why_not_steady().startswith("The last layout is ")
+    assert run.rings.unsteady_reason().startswith("The last layout is ")
     run.adopt(GOING)
     run.adopt(AFTER, "n2", "n3")
-    assert run.rings.why_not_steady().startswith("n4 have not adopted ")
+    assert run.rings.unsteady_reason().startswith("n4 have not adopted ")
     run.adopt(AFTER, "n4")
-    assert run.rings.why_not_steady() == ""
+    assert run.rings.unsteady_reason() == ""
 
 
 def test_the_next_layout_must_wait_for_the_nodes_that_are_up() -> None:
@@ -218,43 +221,43 @@ def test_a_new_owner_must_have_a_key_when_reads_switch_to_the_new_ring() -> None
     Data that only unreachable nodes have is excepted.
     """
     run = moved("n1")
-    run.rings.moving.check_read_switch(COMING, {"n4"})
-    run.rings.moving.check_read_switch(COMING, {"n1"})
-    run.rings.moving.before = 500.0
-    run.rings.moving.check_read_switch(COMING, set())
+    run.rings.transfer_checks.check_read_switch(COMING, {"n4"})
+    run.rings.transfer_checks.check_read_switch(COMING, {"n1"})
+    run.rings.transfer_checks.cutoff_at = 500.0
+    run.rings.transfer_checks.check_read_switch(COMING, set())
     assert run.broken() == []
-    run.rings.moving.before = 2000.0
-    run.rings.moving.check_read_switch(COMING, set())
+    run.rings.transfer_checks.cutoff_at = 2000.0
+    run.rings.transfer_checks.check_read_switch(COMING, set())
     assert run.broken() == ["I16"]
 
 
 def test_writes_may_use_the_old_ring_while_a_live_node_still_uses_it() -> None:
     run = moved("n1")
     run.world.schedule.now = 2001.0
-    run.rings.look()
-    assert run.rings.moving.before == 2000.0
+    run.rings.poll()
+    assert run.rings.transfer_checks.cutoff_at == 2000.0
     run.views["n2"].layouts.acked_version = 1
-    run.rings.look()
-    assert run.rings.moving.before == 2001.0
+    run.rings.poll()
+    assert run.rings.transfer_checks.cutoff_at == 2001.0
     run.up.discard("n2")
     run.world.schedule.now = 2002.0
-    run.rings.look()
-    assert run.rings.moving.before == 2001.0
+    run.rings.poll()
+    assert run.rings.transfer_checks.cutoff_at == 2001.0
 
 
 def test_a_node_that_was_down_must_have_everything_once_it_has_recovered() -> None:
     for then, told in (("nothing", ["I16"]), ("refill", []), ("has", []), ("wiped", [])):
         run = moved("n1", "n2", "n3")
-        run.rings.moving.check_read_switch(COMING, {"n4"})
+        run.rings.transfer_checks.check_read_switch(COMING, {"n4"})
         run.adopt(GOING, "n1", "n2", "n3")
         before = len(run.broken())
         run.identities["n4"].refilling = then == "refill"
         if then == "has":
             run.put("n4")
         if then == "wiped":
-            run.live.spoiled["n4"] = 2001.0
+            run.live.data_lost_at["n4"] = 2001.0
         run.adopt(GOING, "n4")
-        run.rings.look()
+        run.rings.poll()
         assert run.broken()[before:] == told, then
 
 
@@ -263,16 +266,16 @@ def test_hints_for_absent_owners_must_reach_the_new_owners() -> None:
     run = moved("n1")
     run.keep("n1", put(Record(), run.write("w2", "l")), key="l")
     run.note("n1", "n2", "l")
-    run.rings.moving.check_read_switch(COMING, {"n1"})
-    run.rings.moving.before = 500.0
-    run.rings.moving.check_read_switch(COMING, {"n2"})
+    run.rings.transfer_checks.check_read_switch(COMING, {"n1"})
+    run.rings.transfer_checks.cutoff_at = 500.0
+    run.rings.transfer_checks.check_read_switch(COMING, {"n2"})
     assert run.broken() == []
-    run.rings.moving.before = 2000.0
+    run.rings.transfer_checks.cutoff_at = 2000.0
     run.put("n2", "n3", "n4")
-    run.rings.moving.check_read_switch(COMING, {"n2", "n3"})
+    run.rings.transfer_checks.check_read_switch(COMING, {"n2", "n3"})
     assert run.broken() == ["I16"]
     run.keep("n4", put(Record(), run.write("w2", "l")), key="l")
-    run.rings.moving.check_read_switch(COMING, {"n2", "n3"})
+    run.rings.transfer_checks.check_read_switch(COMING, {"n2", "n3"})
     assert run.broken() == ["I16"]
 
 
@@ -283,14 +286,14 @@ def test_a_partitioned_node_does_not_excuse_missing_data_at_others() -> None:
     """
     for case, told in (("cut off", {"I16"}), ("one is not seen", set())):
         run = moved("n1", "n2", "n3")
-        run.rings.moving.before = 2000.0
+        run.rings.transfer_checks.cutoff_at = 2000.0
         if case == "cut off":
             run.up.discard("n1")
             run.views["n1"].is_healthy = lambda other: other == "n1"
         else:
             for name in ("n1", "n2"):
                 run.views[name].is_healthy = lambda other: other != "n4"
-        run.rings.look()
+        run.rings.poll()
         before = len(run.broken())
         run.adopt(GOING, "n2")
         assert set(run.broken()[before:]) == told, case
@@ -305,13 +308,13 @@ def test_a_strict_write_needs_w_owners_of_the_current_ring() -> None:
     run.views["n1"].layout = STEADY
     write = run.did("w1", 5, 6, w=2)
     run.put("n1", "n2", "n4")
-    run.rings.by_all_rings(write, ["n2", "n4"], 0)
-    run.rings.by_all_rings(write, ["n2"], 1)
+    run.rings.check_ring_quorums(write, ["n2", "n4"], 0)
+    run.rings.check_ring_quorums(write, ["n2"], 1)
     assert run.broken() == []
-    run.rings.by_all_rings(write, ["n1", "n2"], 0)
+    run.rings.check_ring_quorums(write, ["n1", "n2"], 0)
     assert run.broken() == ["I16"]
-    write.begun = -100.0
-    run.rings.by_all_rings(write, ["n1", "n2"], 0)
+    write.started_at = -100.0
+    run.rings.check_ring_quorums(write, ["n1", "n2"], 0)
     assert run.broken() == ["I16"]
 
 

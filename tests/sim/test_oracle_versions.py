@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dynamo.sim.oracle.versions import VersionChecks
-from dynamo.sim.world.history import Removal, VersionListing
+from dynamo.sim.world.history import VersionListing, VersionRemoval
 from tests.sim.test_oracle_operations import Run
 from tests.sim.test_oracle_quiescent import rest
 
@@ -19,7 +19,7 @@ def judge(run: Run, **etags: str) -> list[str]:
     before, checks = len(run.broken()), VersionChecks(rest(run))
     listing = VersionListing(PLACE, 10, 11, etags)
     checks._require_acknowledged(listing)
-    checks._require_no_others(listing)
+    checks._require_no_extras(listing)
     return run.broken()[before:]
 
 
@@ -29,7 +29,7 @@ def test_an_acknowledged_version_must_be_listed_until_it_is_deleted_by_its_id() 
     old, new = run.did("w1", 0, 1).etag, run.did("w2", 2, 3).etag
     assert judge(run, a=old, b=new) == []
     assert judge(run, b=new) == ["I23"]
-    run.history.removals[PLACE] = [Removal("a", old, 4, 5, is_acked=True)]
+    run.history.removals[PLACE] = [VersionRemoval("a", old, 4, 5, is_acked=True)]
     assert judge(run, b=new) == []
     assert judge(run, a=old, b=new) == ["I3"]
 
@@ -39,7 +39,7 @@ def test_a_write_has_no_more_versions_than_attempts() -> None:
     run = Run()
     write = run.did("w1", 0, 1)
     assert judge(run, a=write.etag, b=write.etag) == ["I11"]
-    write.is_recalled = True
+    write.is_idempotent_resend = True
     assert judge(run, a=write.etag, b=write.etag) == ["I24"]
-    write.again = True
+    write.was_retried = True
     assert judge(run, a=write.etag, b=write.etag) == []

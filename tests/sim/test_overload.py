@@ -26,7 +26,9 @@ def offer_writes(cluster, rate, seconds):
     async def write(number):
         began = cluster.time
         request = request_bytes(b"PUT", b"/v1/buckets/b/objects/%f" % began, [], b"x")
-        response = await client.ask(world.address(world.names[number % SIZE]), request, seconds=30)
+        response = await client.send(
+            world.address(world.names[number % SIZE]), request, timeout_s=30
+        )
         statuses[response.status // 100] += 1
         latencies.append(cluster.time - began)
 
@@ -63,9 +65,9 @@ def test_a_slow_handshake_is_no_failure_if_the_whole_cluster_is_busy(is_busy):
     cluster = Cluster(3, gossip={"probe_interval": 1000})
     cluster.run(10)
     view = cluster.world.node("n1").view
-    view.patience_s = lambda: 3.0 * is_busy
+    view.silence_grace_s = lambda: 3.0 * is_busy
     cluster.pause("n2")
-    view.ask_again("n2")
+    view.poll_member("n2")
     cluster.run(1.1)
     assert view.is_healthy("n2") == is_busy
     cluster.run(2)
@@ -88,11 +90,11 @@ def test_a_completed_handshake_leaves_no_timer():
     cluster = Cluster(2)
     cluster.run(10)
     reactor = cluster.world.hosts["n1"].reactor
-    before = len(cluster.world.schedule.pending(reactor))
+    before = len(cluster.world.schedule.pending_names(reactor))
     for _ in range(20):
-        cluster.world.node("n1").view.ask_again("n2")
+        cluster.world.node("n1").view.poll_member("n2")
         cluster.run(0.02)
-    assert len(cluster.world.schedule.pending(reactor)) < before + 10
+    assert len(cluster.world.schedule.pending_names(reactor)) < before + 10
 
 
 def test_messages_are_free_by_default():

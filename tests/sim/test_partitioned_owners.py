@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dynamo.errors import QuorumNotMet, Refused
+from dynamo.errors import OperationRefused, QuorumNotMet
 from dynamo.kernel.membership.layout.progress import LayoutProgress
 from tests.support.simulated import finish, make_bucket, put, read, start_world
 
@@ -107,7 +107,7 @@ def test_the_old_ring_stays_while_a_majority_of_owners_do_not_know_the_new_one(
     run.world.run_for(10.0)
     run.check_strict_read()
     assert run.stage == "going"
-    with pytest.raises(Refused, match="last change"):
+    with pytest.raises(OperationRefused, match="last change"):
         finish(run.world, run.changes(run.last).leave())
     if removed:
         finish(run.world, run.changes(run.here).remove(getattr(run, removed)))

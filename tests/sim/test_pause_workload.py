@@ -15,8 +15,8 @@ from dynamo.sim.faults import pauses
 from dynamo.sim.faults.scenarios import COPIES, ZONE
 from dynamo.sim.oracle.buckets import BucketChecks
 from dynamo.sim.run import plan
-from dynamo.sim.world.history import BucketChange, ObservedRead, Outcome, Write
-from dynamo.sim.world.plan import Script
+from dynamo.sim.world.history import BucketChange, ObservedRead, Write, WriteOutcome
+from dynamo.sim.world.plan import PlanBuilder
 from tests.sim.test_oracle_operations import Run
 
 pytestmark = pytest.mark.long
@@ -24,8 +24,8 @@ pytestmark = pytest.mark.long
 NAMES = ("n1", "n2", "n3", "n4", "n5")
 
 
-def drawn(seed: int) -> Script:
-    return pauses.draw(Random(seed), names=NAMES, clients=3, seconds=100.0, partitions=64)
+def drawn(seed: int) -> PlanBuilder:
+    return pauses.draw_pauses(Random(seed), names=NAMES, clients=3, seconds=100.0, partitions=64)
 
 
 def test_pauses_last_from_a_tenth_of_a_second_to_a_minute() -> None:
@@ -56,7 +56,7 @@ def test_the_paused_node_is_the_primary_owner_of_the_written_files() -> None:
     scenes = drawn(1)
     for fault, begun in ((fault, fault.at) for fault in scenes.faults):
         around = [o for o in scenes.operations if begun <= o.at <= begun + 1.0 and o.key]
-        files = [o for o in around if not o.bucket.startswith(pauses.NAPPING)]
+        files = [o for o in around if not o.bucket.startswith(pauses.BUCKET_PREFIX)]
         assert files
         for operation in files:
             bucket_id = Bucket(operation.bucket, generation=1).bucket_id
@@ -104,7 +104,9 @@ class Rest:
         return [ObservedRead(*place, 0, node, 90, 91, shown, r=r) for node, place, r in work]
 
 
-def change(deletes: bool, begun: float, ended: float, outcome: Outcome = "acked") -> BucketChange:
+def change(
+    deletes: bool, begun: float, ended: float, outcome: WriteOutcome = "acked"
+) -> BucketChange:
     return BucketChange("nap1", deletes, begun, ended, outcome)
 
 
@@ -115,9 +117,9 @@ def judge(there: bool, *changes: BucketChange, shown: str = "") -> list[str]:
     for mirror in run.registry.mirrors.values():
         mirror.buckets["nap1"] = Bucket("nap1", generation=1, deleted=not there)
     write = Write("w1", "nap1", "k", 0, "n1", 10.0, body=b"w1")
-    run.history.begin(write)
-    write.outcome, write.ended = "acked", 11.0
-    BucketChecks(Rest(run.live, shown)).last_changes()  # type: ignore[arg-type]
+    run.history.begin_write(write)
+    write.outcome, write.ended_at = "acked", 11.0
+    BucketChecks(Rest(run.live, shown)).check_last_changes()  # type: ignore[arg-type]
     return run.broken()
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dynamo.sim.world.network import HELD_MAX
+from dynamo.sim.world.network import BUFFERED_PACKETS_MAX
 from dynamo.sim.world.tcp_pipe import WINDOW_BYTES
 from dynamo.sim.world.udp import BUFFER_BYTES, PACKET_BYTES
 from tests.support.sim_probe import TCP_PORT, UDP_PORT, Bench, Lines
@@ -158,10 +158,10 @@ def test_a_link_that_holds_packets_back_delivers_them_in_the_end() -> None:
 def test_a_link_holds_back_no_more_packets_than_its_queue_has_space_for() -> None:
     b = bench()
     hold(b, ("n1", "n2"))
-    assert b.tell("n1", "n2", times=HELD_MAX + 10, within=0.001) == 0
+    assert b.tell("n1", "n2", times=BUFFERED_PACKETS_MAX + 10, within=0.001) == 0
     let_go(b)
     b.world.run_for(1.0)
-    assert len(b.ears["n2"].heard) == HELD_MAX
+    assert len(b.ears["n2"].heard) == BUFFERED_PACKETS_MAX
 
 
 def test_data_in_flight_arrives_although_its_sender_lost_power() -> None:

@@ -14,9 +14,9 @@ from dynamo.errors import StorageFault
 from dynamo.kernel.model.size_limits import VERSIONS_MANY
 from dynamo.kernel.repair.hinted_handoff import HintedHandoff
 from dynamo.kernel.repair.partition_sync import RepairContext
-from dynamo.kernel.storage.disk.health import HANGS_S
+from dynamo.kernel.storage.disk.health import HANG_TIMEOUT_S
 from dynamo.ops.problems import stall_watch
-from dynamo.ops.problems.examiner import LOOK_S, WAITS_S
+from dynamo.ops.problems.examiner import BLOCKED_S, CHECK_INTERVAL_S
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.sim.shell import Cluster
 from dynamo.sim.world.world import World
@@ -61,7 +61,7 @@ def test_worsening_problem_is_not_reported_as_resolved() -> None:
     world = world_of()
     texts: list[str] = []
     journal = world.node("n1").kernel.env.journal
-    journal.tell = lambda notice: texts.append(notice.text)
+    journal.publish = lambda notice: texts.append(notice.text)
     world.kill("n3")
     world.run_for(20)
     world.kill("n2")
@@ -79,11 +79,11 @@ def test_worsening_problem_is_not_reported_as_resolved() -> None:
 def test_a_wrong_clock_is_reported_by_all_nodes() -> None:
     """The node with the wrong clock says that its own clock is wrong."""
     world = world_of()
-    world.hosts["n2"].wall.jump(-3600.0)
+    world.hosts["n2"].wall_clock.jump(-3600.0)
     world.run_for(90)
     assert told(world, "n1")["clock_off"].about == "n2"
     assert "behind the others" in told(world, "n2")["clock_off"].says
-    assert ("clock_off", "n2") in world.node("n2").self_check._told
+    assert ("clock_off", "n2") in world.node("n2").self_check._reported
 
 
 def test_blocked_datagrams_are_reported_unless_a_flood_explains_them(monkeypatch: Any) -> None:
@@ -91,12 +91,12 @@ def test_blocked_datagrams_are_reported_unless_a_flood_explains_them(monkeypatch
     ends = [world.network.names[name] for name in ("n1", "n2")]
     for path in world.network.paths(ends, ends):
         path.loss = 1.0
-    world.run_for(2 * WAITS_S)
+    world.run_for(2 * BLOCKED_S)
     assert told(world, "n1")["udp_blocked"].about == "n2"
     gossip = world.node("n2").view.gossip
     monkeypatch.setattr(gossip, "count_lost_datagrams", lambda: None)
     gossip.is_flooded = True
-    world.run_for(WAITS_S)
+    world.run_for(BLOCKED_S)
     assert told(world, "n1") == {}
     assert list(told(world, "n2")) == ["gossip_flooded"]
 
@@ -111,7 +111,7 @@ def test_a_task_that_handles_its_errors_is_reported_until_it_succeeds(monkeypatc
         raise StorageFault("It burns.")
 
     with monkeypatch.context() as patch:
-        patch.setattr(RepairContext, "ask_roots", refuse)
+        patch.setattr(RepairContext, "fetch_roots", refuse)
         node.background.runner.hurry("antientropy")
         world.run_for(45)
         (problem,) = told(world, "n1").values()
@@ -119,7 +119,7 @@ def test_a_task_that_handles_its_errors_is_reported_until_it_succeeds(monkeypatc
     assert problem.says.endswith("Replicas cannot be compared with n2: It burns.")
     assert problem.do[0].command.endswith("/v1/background/antientropy/hurry")
     node.background.runner.hurry("antientropy")
-    world.run_for(LOOK_S + 1)
+    world.run_for(CHECK_INTERVAL_S + 1)
     assert told(world, "n1") == {}
 
 
@@ -129,15 +129,15 @@ def test_a_disk_that_fails_or_hangs_makes_a_node_not_ready(monkeypatch: Any) -> 
     node = world.node("n1")
     node.background.runner.pause("scrub")
     assert told(world, "n1")["task_paused"].about == "scrub"
-    assert node.self_check.why_not_ready() is None
-    node.kernel.storage.disk.health.note("store", StorageFault("It burns."))
-    why = node.self_check.why_not_ready()
+    assert node.self_check.readiness_problem() is None
+    node.kernel.storage.disk.health.record_fault("store", StorageFault("It burns."))
+    why = node.self_check.readiness_problem()
     assert why is not None
     assert why.says == "The disk of n1 is failing: It burns."
-    node.kernel.storage.disk.health._last.clear()
+    node.kernel.storage.disk.health._last_faults.clear()
     answer: Deferred[None] = Deferred()
     monkeypatch.setattr(node.kernel.storage.disk, "check", lambda: answer)
-    world.run_for(LOOK_S + HANGS_S + 1)
+    world.run_for(CHECK_INTERVAL_S + HANG_TIMEOUT_S + 1)
     assert "disk_hangs" in told(world, "n1")
     answer.callback(None)
     assert "disk_hangs" not in told(world, "n1")
@@ -220,9 +220,9 @@ def test_hints_that_are_not_delivered_are_reported(monkeypatch: Any) -> None:
     cluster.kill("n3")
     cluster.run(5)
     cluster.put("k", "x", at="n1")
-    monkeypatch.setattr(HintedHandoff, "_deliver_held", _fail)
+    monkeypatch.setattr(HintedHandoff, "_deliver_in_flight", _fail)
     cluster.start("n3")
-    cluster.run(WAITS_S - 5)
+    cluster.run(BLOCKED_S - 5)
     assert told(cluster.world, "n1") == {}
     cluster.run(30)
     found = told(cluster.world, "n1")["hints_stay"]

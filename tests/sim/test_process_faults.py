@@ -12,8 +12,8 @@ from dynamo.errors import DynamoError, StorageFull
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
-from dynamo.sim.faults.faults import FAILURES, STAGED, draw
-from dynamo.sim.world.plan import LASTING_S, PlannedFault
+from dynamo.sim.faults.faults import FAILURES, SCRIPTED_KINDS, draw_faults
+from dynamo.sim.world.plan import UNTIL_END_S, PlannedFault
 from tests.support.sim_probe import Bench
 
 pytestmark = pytest.mark.long
@@ -51,9 +51,9 @@ def test_a_killed_node_is_started_again_and_its_machine_stays_up() -> None:
     assert bench.world.calm_since is None
     bench.world.run_for(6.0)
     assert runs(bench) == ["n1", "n2", "n3"]
-    assert bench.world.hosts["n2"].starts == 2
+    assert bench.world.hosts["n2"].start_count == 2
     assert bench.world.calm_since == pytest.approx(bench.world.schedule.now - 1.0)
-    assert bench.faults.injected == {"kill": 1}
+    assert bench.faults.injected_counts == {"kill": 1}
 
 
 def test_a_power_cut_stops_the_machine_too() -> None:
@@ -82,7 +82,7 @@ def test_a_node_that_takes_too_long_to_stop_is_killed() -> None:
     bench.inject("stop", "n2", seconds=0.1)
     bench.world.run_for(1.0)
     assert bench.world.hosts["n2"].drive.counts["kill"] == 1
-    assert bench.world.hosts["n2"].starts == 2
+    assert bench.world.hosts["n2"].start_count == 2
 
 
 @pytest.mark.parametrize(("amount", "end"), [(0.4, "kill"), (0.6, "crash")])
@@ -157,13 +157,13 @@ def test_a_slow_node_needs_time_for_each_event() -> None:
     times = [at for at, _ in bench.ears["n2"].heard]
     assert min(b - a for a, b in pairwise(times)) >= 0.05 - 1e-9
     bench.world.run_for(6.0)
-    assert bench.world.hosts["n2"].machine.burden == 0.0
+    assert bench.world.hosts["n2"].machine.event_cost_s == 0.0
 
 
 @pytest.mark.parametrize("amount", [3600.0, -3600.0])
 def test_a_clock_jumps_and_is_corrected_later(amount: float) -> None:
     bench = Bench()
-    wall, other = bench.world.hosts["n2"].wall, bench.world.hosts["n1"].wall
+    wall, other = bench.world.hosts["n2"].wall_clock, bench.world.hosts["n1"].wall_clock
     before = wall() - other()
     bench.inject("clock_jump", "n2", seconds=5.0, amount=amount)
     assert wall() - other() == pytest.approx(before + amount)
@@ -173,7 +173,7 @@ def test_a_clock_jumps_and_is_corrected_later(amount: float) -> None:
 
 def test_a_clock_drifts_and_is_corrected_later() -> None:
     bench = Bench()
-    wall, other = bench.world.hosts["n2"].wall, bench.world.hosts["n1"].wall
+    wall, other = bench.world.hosts["n2"].wall_clock, bench.world.hosts["n1"].wall_clock
     before = wall() - other()
     bench.inject("clock_drift", "n2", seconds=10.0, amount=-0.1)
     bench.world.run_for(5.0)
@@ -218,16 +218,16 @@ def test_a_bit_flips_only_in_a_chunk_that_another_disk_has_too() -> None:
     digest = digest_of(data)
     for name in ("n2", "n3"):
         bench.inject("chunk_flip", "n2", seconds=0.0)
-        assert not bench.faults.injected
+        assert not bench.faults.injected_counts
         written = bench.world.node(name).chunks.write(digest, data)
         bench.world.run_for(1.0)
         assert written.called
     bench.inject("chunk_flip", "n2", seconds=0.0)
-    assert not bench.faults.injected
+    assert not bench.faults.injected_counts
     bench.world.node("n3").committer.submit(lambda txn: txn.put("refs", digest, b"one"))
     bench.world.run_for(1.0)
     bench.inject("chunk_flip", "n2", seconds=0.0)
-    assert bench.faults.injected == {"chunk_flip": 1}
+    assert bench.faults.injected_counts == {"chunk_flip": 1}
     kept = bench.world.hosts["n2"].drive.chunks_written[digest]
     assert sum((a ^ b).bit_count() for a, b in zip(kept, data, strict=True)) == 1
     assert bench.oracle.told == ["n2"]
@@ -239,11 +239,11 @@ def test_a_bit_flips_only_in_a_record_that_another_owner_has_too() -> None:
     sealed = RECORD_ROWS["records"].encode(b"row", Record({"n2": 1}))
     for name in ("n2", "n3"):
         bench.inject("record_flip", "n2", seconds=0.0)
-        assert not bench.faults.injected
+        assert not bench.faults.injected_counts
         bench.world.node(name).committer.submit(lambda txn: txn.put("records", b"row", sealed))
         bench.world.run_for(1.0)
     bench.inject("record_flip", "n2", seconds=0.0)
-    assert bench.faults.injected == {"record_flip": 1}
+    assert bench.faults.injected_counts == {"record_flip": 1}
     assert drive.view().get("records", b"row") != sealed
     assert (bench.oracle.told, bench.oracle.knowing) == (["n2"], [True])
 
@@ -252,7 +252,7 @@ def test_at_quiescence_a_record_and_a_chunk_are_corrupted_on_one_disk() -> None:
     """This is not a fault of the plan. Other disks have both of them, too."""
     bench = Bench()
     bench.oracle.is_settled = True
-    bench.faults.rot()
+    bench.faults.inject_bit_rot()
     assert bench.oracle.told == []
     data = b"chunk" * 100
     sealed = RECORD_ROWS["records"].encode(b"row", Record({"n2": 1}))
@@ -265,14 +265,14 @@ def test_at_quiescence_a_record_and_a_chunk_are_corrupted_on_one_disk() -> None:
         )
     bench.world.run_for(1.0)
     bench.faults.heal()
-    bench.faults.rot()
+    bench.faults.inject_bit_rot()
     (name,) = set(bench.oracle.told)
     assert (len(bench.oracle.told), bench.oracle.knowing) == (2, [True, True])
     for drive in drives:
         whole = drive is not bench.world.hosts[name].drive
         assert (drive.view().get("records", b"row") == sealed) is whole
         assert (drive.chunks_durable[digest_of(data)] == data) is whole
-    assert not bench.faults.injected
+    assert not bench.faults.injected_counts
 
 
 def test_a_wiped_disk_is_empty() -> None:
@@ -291,10 +291,10 @@ def test_a_second_disk_is_only_wiped_after_the_cluster_has_settled() -> None:
     bench.inject("wipe", "n2", seconds=3.0)
     bench.world.run_for(5.0)
     bench.inject("wipe", "n1", seconds=3.0)
-    assert bench.faults.injected == {"wipe": 1}
+    assert bench.faults.injected_counts == {"wipe": 1}
     bench.oracle.is_settled = True
     bench.inject("wipe", "n1", seconds=3.0)
-    assert bench.faults.injected == {"wipe": 2}
+    assert bench.faults.injected_counts == {"wipe": 2}
     assert bench.oracle.told == ["n2", "n1"]
 
 
@@ -320,7 +320,7 @@ def test_a_fault_of_a_node_that_is_down_is_skipped_and_not_counted() -> None:
     bench.inject("kill", "n2", seconds=30.0)
     for kind in ("kill", "stop", "pause", "slow", "clock_jump", "disk_full", "chunk_flip", "wipe"):
         bench.inject(kind, "n2", seconds=1.0, amount=1.0)
-    assert bench.faults.injected == {"kill": 1}
+    assert bench.faults.injected_counts == {"kill": 1}
     assert bench.oracle.told == []
 
 
@@ -352,11 +352,11 @@ def test_healing_ends_all_faults_and_starts_all_nodes() -> None:
         PlannedFault(at=0.1 * i, kind=kind, targets=targets(kind, rng), seconds=600.0, amount=0.5)
         for i, kind in enumerate(kinds)
     ]
-    bench.faults.begin(plan)
+    bench.faults.schedule_faults(plan)
     bench.world.run_for(20.0)
     bench.faults.heal()
     bench.world.run_for(5.0)
-    bench.faults.release()
+    bench.faults.release_disks()
     assert runs(bench) == NAMES
     assert bench.world.calm_since is not None
     for host in bench.world.hosts.values():
@@ -365,7 +365,7 @@ def test_healing_ends_all_faults_and_starts_all_nodes() -> None:
     assert all(bench.hears(here, "n3") == (True, True) for here in ("n1", "n2", "n4", "c1"))
     for host in bench.world.hosts.values():
         assert not host.machine.paused
-        assert (host.drive.full, host.drive.slow, host.drive.stalled) == (False, 1.0, False)
+        assert (host.drive.full, host.drive.slowdown, host.drive.stalled) == (False, 1.0, False)
 
 
 def test_nodes_partitioned_to_the_end_have_stalled_disks() -> None:
@@ -374,31 +374,31 @@ def test_nodes_partitioned_to_the_end_have_stalled_disks() -> None:
     Until the disks go on, the oracle does not expect all requests to succeed.
     """
     bench = Bench(5)
-    bench.faults.begin(
-        [PlannedFault(at=0.0, kind="partition", targets=("n2", "n4"), seconds=LASTING_S)]
+    bench.faults.schedule_faults(
+        [PlannedFault(at=0.0, kind="partition", targets=("n2", "n4"), seconds=UNTIL_END_S)]
     )
     bench.world.run_for(15.0)
     bench.faults.heal()
     bench.world.run_for(5.0)
     drives = {name: host.drive.stalled for name, host in bench.world.hosts.items()}
     assert drives == {"n1": False, "n2": True, "n3": False, "n4": True, "n5": False}
-    assert bench.faults.calm
+    assert bench.faults.is_fault_free
     assert bench.world.calm_since is None
-    bench.faults.release()
+    bench.faults.release_disks()
     assert bench.world.calm_since == bench.world.schedule.now
     assert not any(host.drive.stalled for host in bench.world.hosts.values())
 
 
 def test_no_fault_begins_after_healing() -> None:
     bench = Bench()
-    bench.faults.begin([PlannedFault(at=5.0, kind="kill", targets=("n1",), seconds=1.0)])
+    bench.faults.schedule_faults([PlannedFault(at=5.0, kind="kill", targets=("n1",), seconds=1.0)])
     bench.faults.heal()
     bench.world.run_for(10.0)
-    assert not bench.faults.injected
+    assert not bench.faults.injected_counts
 
 
 def targets(kind: str, rng: Random) -> tuple[str, ...]:
-    drawn = [f for s in range(400) for f in draw(Random(s), names=NAMES, seconds=90.0)]
+    drawn = [f for s in range(400) for f in draw_faults(Random(s), names=NAMES, seconds=90.0)]
     return next((f.targets for f in drawn if f.kind == kind), ("n1",))
 
 
@@ -406,16 +406,18 @@ def targets(kind: str, rng: Random) -> tuple[str, ...]:
 
 
 def test_a_seed_always_draws_the_same_faults_and_every_kind_occurs() -> None:
-    assert draw(Random(5), names=NAMES, seconds=90.0) == draw(Random(5), names=NAMES, seconds=90.0)
-    drawn = {f.kind for s in range(60) for f in draw(Random(s), names=NAMES, seconds=90.0)}
-    assert drawn == set(FAILURES) - STAGED
+    assert draw_faults(Random(5), names=NAMES, seconds=90.0) == draw_faults(
+        Random(5), names=NAMES, seconds=90.0
+    )
+    drawn = {f.kind for s in range(60) for f in draw_faults(Random(s), names=NAMES, seconds=90.0)}
+    assert drawn == set(FAILURES) - SCRIPTED_KINDS
 
 
 @pytest.mark.parametrize("size", [3, 4, 5, 7])
 def test_all_random_faults_are_possible(size: int) -> None:
     names = [f"n{number}" for number in range(1, size + 1)]
     for seed in range(200):
-        faults = draw(Random(seed), names=names, seconds=90.0)
+        faults = draw_faults(Random(seed), names=names, seconds=90.0)
         assert list(faults) == sorted(faults, key=lambda f: f.at)
         assert all(0 <= f.at < 90.0 and 0 <= f.seconds <= 60.0 for f in faults)
         assert all(f.seconds >= 0.05 or f.seconds == 0.0 for f in faults)
@@ -430,6 +432,6 @@ def test_some_plans_have_one_fault_at_a_time_and_some_have_many() -> None:
             (sum(g.at <= f.at <= g.at + g.seconds for g in faults) for f in faults), default=0
         )
 
-    most = [most_at_once(draw(Random(s), names=NAMES, seconds=90.0)) for s in range(100)]
+    most = [most_at_once(draw_faults(Random(s), names=NAMES, seconds=90.0)) for s in range(100)]
     assert sum(count == 1 for count in most) > 20
     assert sum(count > 2 for count in most) > 10

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from dynamo.sim.clients.races import EXACT, WEIGHTS, Races
+from dynamo.sim.clients.races import LINEARIZABLE_BUCKETS, WEIGHTS, RaceScript
 from dynamo.sim.run import run
 from dynamo.sim.world.plan import Operation, Plan, PlannedFault
 from tests.mutants.patch import applied
@@ -16,8 +16,8 @@ NAMES = ("n1", "n2", "n3")
 
 
 def races(seed, faults=(), *, links=True):
-    drawn = Races(Random(seed), NAMES, clients=4, first=1)
-    drawn.draw(faults, 5.0, links=links)
+    drawn = RaceScript(Random(seed), NAMES, clients=4, first=1)
+    drawn.add_races(faults, 5.0, links_only=links)
     return drawn
 
 
@@ -27,7 +27,7 @@ def short_run(operations):
 
 def test_races_use_every_kind_of_request_in_every_kind_of_bucket():
     drawn = {(o.kind, o.bucket) for seed in range(20) for o in races(seed).operations}
-    assert drawn == {(kind, bucket) for kind in WEIGHTS for bucket in EXACT}
+    assert drawn == {(kind, bucket) for kind in WEIGHTS for bucket in LINEARIZABLE_BUCKETS}
 
 
 def test_a_race_begins_just_before_a_fault():
@@ -43,7 +43,7 @@ def test_races_bring_faults_of_their_own_unless_only_links_may_fail():
 @pytest.mark.long
 def test_history_of_wins_losses_and_timeouts_is_linearizable():
     outcome = short_run(races(0).operations)
-    assert [violation.text for violation in outcome.tally.violations] == []
+    assert [violation.message for violation in outcome.tally.violations] == []
     assert outcome.tally.exercised["I19"] > 100
     for told in ("create_if 200", "create_if 412", "replace_if 200", "replace_if timeout"):
         assert outcome.operations[told]
@@ -57,4 +57,4 @@ def test_the_oracle_notices_several_winners():
     ]
     with applied(MUTANTS["conditional-write-ignored"]):
         violations = short_run(creates).tally.violations
-    assert any("no order explains" in violation.text for violation in violations)
+    assert any("no order explains" in violation.message for violation in violations)

@@ -12,7 +12,7 @@ from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 from twisted.internet.interfaces import IPushProducer
 from zope.interface import implementer
 
-from dynamo.sim.world.network import GIVE_UP_S
+from dynamo.sim.world.network import TCP_TIMEOUT_S
 from dynamo.sim.world.schedule import START_S, Schedule
 from tests.support.logs import hearing
 from tests.support.sim_probe import Bench, Lines
@@ -167,7 +167,7 @@ def test_a_kill_closes_connections_and_a_power_cut_leaves_them_half_open() -> No
         b.world.run_for(2.0)
         assert near.ended == told
         near.transport.write(b"hello?")
-        b.world.run_for(GIVE_UP_S + 1.0)
+        b.world.run_for(TCP_TIMEOUT_S + 1.0)
         assert near.ended
 
 

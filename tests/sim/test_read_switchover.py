@@ -104,7 +104,7 @@ def test_reads_do_not_switch_if_an_owner_without_its_data_is_back_before_the_vot
     assert run.view.layout.stage == "coming"
     run.world.node(run.late).background.runner.resume("transfer")
     run.wait(lambda: run.view.layout.stage == "steady")
-    assert not run.world.node(run.late).node_state.refilling
+    assert not run.world.node(run.late).node_state.is_refilling
 
 
 @pytest.mark.parametrize("source_is", ["slow", "uninformed"])
@@ -121,7 +121,7 @@ def test_new_owner_gets_last_writes_of_a_member_stuck_on_the_old_layout(source_i
         world.hosts[source].drive.stalled = True
         world.schedule.callLater(2.5, setattr, world.hosts[source].drive, "stalled", False)
     else:
-        world.node(source).view.ask_again = lambda name: None
+        world.node(source).view.poll_member = lambda name: None
         world.schedule.callLater(2.5, delattr, world.node(source).view, "ask_again")
     stored, end = [], world.schedule.now + 20.0
     while world.node(new).view.layout.stage == "coming" and world.schedule.now < end:

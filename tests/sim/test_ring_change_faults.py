@@ -8,7 +8,7 @@ import attrs
 import pytest
 
 from dynamo.sim import run as running
-from dynamo.sim.faults.faults import draw_changes
+from dynamo.sim.faults.faults import draw_ring_changes
 from dynamo.sim.faults.ring_changes import RING_KINDS
 from dynamo.sim.outcome import Outcome
 from dynamo.sim.run import plan, run
@@ -17,7 +17,7 @@ from dynamo.sim.world.plan import Plan, PlannedFault
 from tests.support.sim_probe import Bench
 
 NAMES = ["n1", "n2", "n3", "n4", "n5", "n6"]
-SEED = next(s for s in range(1, 50) if running.changes(s) and not running.hints_only(s))
+SEED = next(s for s in range(1, 50) if running.has_ring_changes(s) and not running.is_hints_only(s))
 
 
 def changed(
@@ -43,7 +43,7 @@ def test_nodes_can_join_leave_and_change_their_weight_without_a_violation() -> N
         fault("leave", "n2", at=8.0),
         fault("reweigh", "n4", at=9.0, amount=2.0),
     )
-    assert [v.text for v in done.tally.violations] == []
+    assert [v.message for v in done.tally.violations] == []
     assert done.faults == {"join": 1, "leave": 1, "reweigh": 1}
     assert done.tally.exercised["I16"] > 0
 
@@ -51,7 +51,7 @@ def test_nodes_can_join_leave_and_change_their_weight_without_a_violation() -> N
 @pytest.mark.long
 def test_a_removed_node_that_comes_back_is_rejected() -> None:
     done = changed(fault("remove", "n4", amount=0.1), fault("rejoin", "n5", at=3.0, amount=0.4))
-    assert [v.text for v in done.tally.violations] == []
+    assert [v.message for v in done.tally.violations] == []
     assert done.faults == {"remove": 1, "rejoin": 1}
 
 
@@ -60,20 +60,20 @@ def test_no_change_leaves_fewer_than_three_nodes() -> None:
     done = changed(
         fault("leave", "n1"), fault("leave", "n2"), fault("remove", "n3", at=1.5), seconds=20.0
     )
-    assert [v.text for v in done.tally.violations] == []
+    assert [v.message for v in done.tally.violations] == []
     assert done.faults == {"leave": 1}
 
 
 def test_runs_without_ring_changes_skip_these_faults() -> None:
     bench = Bench()
     bench.inject("leave", "n1")
-    assert not bench.faults.injected
+    assert not bench.faults.injected_counts
 
 
 def test_a_seed_always_draws_the_same_changes_and_every_kind_occurs() -> None:
     def drawn(seed: int, links: bool = False) -> tuple[PlannedFault, ...]:
         rng = Random(seed)
-        return draw_changes(rng, names=NAMES, founders=4, seconds=90.0, links=links)
+        return draw_ring_changes(rng, names=NAMES, founders=4, seconds=90.0, links_only=links)
 
     assert drawn(3) == drawn(3)
     kinds = {f.kind for seed in range(60) for f in drawn(seed)}

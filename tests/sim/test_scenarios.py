@@ -11,9 +11,9 @@ from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.sim.faults import scenarios
 from dynamo.sim.faults.faults import KINDS
 from dynamo.sim.faults.ring_changes import RING_KINDS
-from dynamo.sim.faults.scenarios import PARTITIONS, SITUATIONS, STAGED_SHARES, situation
-from dynamo.sim.run import changes, hints_only, plan
-from dynamo.sim.world.plan import Script
+from dynamo.sim.faults.scenarios import PARTITIONS, PRIORITY_SHARES, SCENARIOS, choose_scenario
+from dynamo.sim.run import has_ring_changes, is_hints_only, plan
+from dynamo.sim.world.plan import PlanBuilder
 from dynamo.sim.world.world import World
 
 pytestmark = pytest.mark.long
@@ -21,32 +21,35 @@ pytestmark = pytest.mark.long
 NAMES = [f"n{number}" for number in range(1, 8)]
 
 
-def drawn(what: str, seed: int, *, links: bool = False) -> Script:
+def drawn(what: str, seed: int, *, links: bool = False) -> PlanBuilder:
     founders = 0 if what == "returning" else 5
-    return scenarios.draw(
+    return scenarios.draw_scenario(
         Random(seed),
         what,
         names=NAMES if founders else NAMES[:5],
         founders=founders,
         clients=3,
         seconds=100.0,
-        links=links,
+        links_only=links,
     )
 
 
 def test_each_scenario_occurs_in_its_share_of_the_seeds() -> None:
-    found = Counter((situation(seed, changes(seed)), changes(seed)) for seed in range(1, 400))
-    assert {what for what, _ in found} == {"", *SITUATIONS}
+    found = Counter(
+        (choose_scenario(seed, has_ring_changes(seed)), has_ring_changes(seed))
+        for seed in range(1, 400)
+    )
+    assert {what for what, _ in found} == {"", *SCENARIOS}
     assert found["returning", True] == 0
     for what in ("absent", "follower", "rivals"):
         assert found[what, False] == 0
         assert found[what, True] >= 10
-    for what in STAGED_SHARES:
+    for what in PRIORITY_SHARES:
         assert found[what, False] == 0
         assert 1 <= found[what, True] <= 15
 
 
-@pytest.mark.parametrize("what", sorted(SITUATIONS))
+@pytest.mark.parametrize("what", sorted(SCENARIOS))
 def test_a_scenario_consists_of_known_faults_within_the_run(what: str) -> None:
     for seed in range(20):
         scenes = drawn(what, seed)
@@ -60,7 +63,7 @@ def test_a_scenario_consists_of_known_faults_within_the_run(what: str) -> None:
 
 def test_no_process_ends_in_runs_that_test_hints_alone() -> None:
     ending = {"kill", "power_cut", "stop", "crash_many", "remove", "replace", "reweigh"}
-    for what in sorted(SITUATIONS):
+    for what in sorted(SCENARIOS):
         for seed in range(20):
             kinds = {fault.kind for fault in drawn(what, seed, links=True).faults}
             assert not kinds & ending
@@ -115,7 +118,9 @@ def test_ring_changes_are_requested_while_a_disk_is_stalled() -> None:
 
 
 def test_a_plan_includes_the_scenario_of_its_seed() -> None:
-    seeds = {situation(s, changes(s)): s for s in range(60, 0, -1) if not hints_only(s)}
+    seeds = {
+        choose_scenario(s, has_ring_changes(s)): s for s in range(60, 0, -1) if not is_hints_only(s)
+    }
     for what, seed in seeds.items():
         made = plan(seed)
         numbers = [operation.number for operation in made.operations]

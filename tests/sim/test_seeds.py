@@ -26,14 +26,18 @@ ALL = 70
 @pytest.mark.long
 def test_a_seed_violates_no_invariant(seed: int) -> None:
     outcome = running.run_seed(seed)
-    assert [violation.text for violation in outcome.tally.violations] == []
+    assert [violation.message for violation in outcome.tally.violations] == []
     assert outcome.operations["put 200"] > 0
 
 
 def test_the_few_seeds_are_of_different_kinds() -> None:
     """The ring changes in one of them. Hints, reads or anti-entropy repair the copies."""
     kinds = [
-        (running.changes(seed), running.hints_only(seed), running.checks_read_repair(seed))
+        (
+            running.has_ring_changes(seed),
+            running.is_hints_only(seed),
+            running.checks_read_repair(seed),
+        )
         for seed in FEW
     ]
     assert len(set(kinds)) == len(FEW)
@@ -43,7 +47,7 @@ def test_the_few_seeds_are_of_different_kinds() -> None:
 @pytest.mark.parametrize("seed", [2, 3, 7])
 def test_a_run_with_codes_violates_no_invariant(seed: int) -> None:
     outcome = running.run_seed_with_codes(seed)
-    assert [violation.text for violation in outcome.tally.violations] == []
+    assert [violation.message for violation in outcome.tally.violations] == []
     assert outcome.tally.exercised["I25"]
 
 
@@ -51,7 +55,7 @@ def test_a_run_with_codes_violates_no_invariant(seed: int) -> None:
 @pytest.mark.parametrize("seed", [*range(1, 7), 700441, 700451])
 def test_a_run_that_is_full_of_retries_violates_no_invariant(seed: int) -> None:
     outcome = running.run_seed_with_retries(seed)
-    assert [violation.text for violation in outcome.tally.violations] == []
+    assert [violation.message for violation in outcome.tally.violations] == []
     assert all(outcome.tally.exercised[name] for name in ("I19", "I22", "I23", "I24"))
 
 

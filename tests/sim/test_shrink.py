@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.sim.shrink import Shrinker, from_json, in_words, subsets, to_json
+from dynamo.sim.shrink import Shrinker, failing_subsets, format_plan, from_json, to_json
 from dynamo.sim.world.plan import Operation, Plan, PlannedFault
 
 pytestmark = pytest.mark.long
@@ -38,14 +38,14 @@ PLAN = Plan(
 @given(st.sets(st.integers(0, 60), min_size=1, max_size=5), st.integers(61, 120))
 def test_only_the_elements_that_cause_the_failure_are_left(guilty: set[int], count: int) -> None:
     found: Sequence[int] = range(count)
-    for found in subsets(range(count), lambda some: guilty <= set(some)):  # noqa: B007
+    for found in failing_subsets(range(count), lambda some: guilty <= set(some)):  # noqa: B007
         pass
     assert set(found) == guilty
 
 
 def test_none_are_left_if_every_subset_fails_and_all_if_only_the_whole_fails() -> None:
-    assert list(subsets(range(9), lambda some: True))[-1] == []
-    assert list(subsets(range(9), lambda some: len(some) == 9)) == []
+    assert list(failing_subsets(range(9), lambda some: True))[-1] == []
+    assert list(failing_subsets(range(9), lambda some: len(some) == 9)) == []
 
 
 def test_a_plan_gets_fewer_faults_and_operations_and_becomes_shorter() -> None:
@@ -59,7 +59,7 @@ def test_a_plan_gets_fewer_faults_and_operations_and_becomes_shorter() -> None:
     assert [(f.kind, f.seconds) for f in small.faults] == [("pause", 2.0)]
     assert [operation.number for operation in small.operations] == [17, 63]
     assert small.seconds == pytest.approx(63 / 2 + 2.0)
-    assert small == shrinker.best
+    assert small == shrinker.smallest_plan
     assert shrinker.runs < 150
 
 
@@ -69,7 +69,7 @@ def test_shrinking_stops_at_its_limits_with_the_smallest_plan_so_far() -> None:
 
     for shrinker in (
         Shrinker(fails, runs_max=5),
-        Shrinker(fails, runs_max=500, expired=iter([False] * 5 + [True] * 500).__next__),
+        Shrinker(fails, runs_max=500, is_expired=iter([False] * 5 + [True] * 500).__next__),
     ):
         small = shrinker.shrink(PLAN)
         assert shrinker.runs == 5
@@ -85,7 +85,7 @@ def test_a_plan_can_be_saved_and_loaded() -> None:
 
 
 def test_a_plan_is_printed_in_order_of_time() -> None:
-    lines = in_words(PLAN)
+    lines = format_plan(PLAN)
     assert lines[0] == "seed 4: 5 nodes, 2 clients, 100 s"
     times = [float(line.split()[0]) for line in lines[1:]]
     assert times == sorted(times)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dynamo.kernel.storage.disk.sync_latency import SyncTimes
-from dynamo.ops.problems.rules.speed_rules import CODES
+from dynamo.ops.problems.rules.speed_rules import SLOWNESS_CODES
 from dynamo.sim.shell import Cluster
 
 pytestmark = pytest.mark.long
@@ -18,7 +18,7 @@ def slow_nodes(cluster: Cluster, at: str = "n1") -> list[tuple[str, str]]:
     cluster.ask("/v1/cluster", at=at)
     problems = cluster.ask("/v1/problems", at=at)["problems"]
     assert "firewall" not in repr(problems)
-    return [(each["code"], each["about"]) for each in problems if each["code"] in CODES]
+    return [(each["code"], each["about"]) for each in problems if each["code"] in SLOWNESS_CODES]
 
 
 @pytest.mark.parametrize(
@@ -49,7 +49,9 @@ def test_paused_node_is_distinguished_from_a_dead_one() -> None:
 def test_a_slow_disk_is_reported_with_its_directory() -> None:
     cluster = Cluster(3, cluster=SETTINGS)
     node = cluster.world.node("n2")
-    syncs = node.kernel.storage.disk.health.syncs["/data/store"] = SyncTimes(lambda: cluster.time)
+    syncs = node.kernel.storage.disk.health.sync_times["/data/store"] = SyncTimes(
+        lambda: cluster.time
+    )
     for _ in range(6):
         syncs.measure(lambda: cluster.run(0.5))
         cluster.run(3)

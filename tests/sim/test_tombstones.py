@@ -13,7 +13,7 @@ from dynamo.kernel.coordinator.requests import RequestOptions, Upload
 from dynamo.kernel.model.record import RETRIED_MS
 from dynamo.kernel.repair.purge_rounds import PurgeRounds
 from dynamo.kernel.storage.records import tombstone_index
-from dynamo.kernel.storage.records.record_rows import decode
+from dynamo.kernel.storage.records.record_rows import decode_stored
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.standing import Standing
 from dynamo.sim.world.world import World
@@ -40,7 +40,7 @@ def records(world: World) -> dict[str, int]:
 
 
 def tombstones(world: World) -> int:
-    return sum(tombstone_index.count(host.drive.view()) for host in world.hosts.values())
+    return sum(tombstone_index.count_tombstones(host.drive.view()) for host in world.hosts.values())
 
 
 def alive(world: World) -> set[bytes]:
@@ -49,7 +49,7 @@ def alive(world: World) -> set[bytes]:
     for host in world.hosts.values():
         for table in ("records", "held"):
             for row, data in host.drive.view().scan(table, b""):
-                if decode(table, row, data).record.siblings():
+                if decode_stored(table, row, data).record.siblings():
                     found.add(row)
     return found
 
@@ -84,9 +84,9 @@ def test_tombstones_stay_until_a_member_that_was_down_is_back() -> None:
     for i, key in enumerate(keys):
         delete(world, f"n{i % 3 + 1}", key)
     world.run_for(3600)
-    assert sum(world.node(name).tombstone_responder.reaped for name in world.running()) == 0
+    assert sum(world.node(name).tombstone_responder.purged_count for name in world.running()) == 0
     why = "n4 must be up, because all members have to agree"
-    assert world.node("n1").background.tombstone_collector.waits_for == why
+    assert world.node("n1").background.tombstone_collector.wait_reason == why
     assert len(alive(world)) > 500, "what n4 holds is old"
     world.start("n4")
     world.run_for(120)
@@ -102,14 +102,14 @@ def eavesdrop(world: World, name: str, sent: list[tuple[str, bytes]]) -> None:
     for known in world.node(name).view.peers.by_name.values():
         link = known.replica._link
 
-        def ask(method, path, body=b"", *more, to=known.member.name, onwards=link.ask, **options):
+        def ask(method, path, body=b"", *more, to=known.member.name, onwards=link.send, **options):
             if path == "/peer/ops" and any(
                 isinstance(o, peer_messages.Merge) for o in decode_ops(body)
             ):
                 sent.append((to, body))
             return onwards(method, path, body, *more, **options)
 
-        link.ask = ask
+        link.send = ask
 
 
 def send(world: World, name: str, to: str, body: bytes) -> None:
@@ -146,7 +146,9 @@ def test_a_late_message_does_not_resurrect_a_purged_file() -> None:
     for to, body in reaped(world, "k"):
         send(world, "n1", to, body)
     assert not alive(world)
-    assert sum(world.node(name).tombstone_responder.fences.refused for name in world.names) > 0
+    assert (
+        sum(world.node(name).tombstone_responder.fences.refused_count for name in world.names) > 0
+    )
     put(world, "n1", "k", b"new")
     world.run_for(1)
     assert read(world, "n3", "k") == {b"new"}
@@ -203,7 +205,7 @@ def test_a_node_that_was_paused_does_not_resurrect_deleted_files() -> None:
     for key in keys:
         delete(world, "n1", key)
     world.run_for(120)
-    assert sum(world.node(name).tombstone_responder.reaped for name in world.names[:3]) == 0
+    assert sum(world.node(name).tombstone_responder.purged_count for name in world.names[:3]) == 0
     world.hosts["n4"].machine.resume()
     purge(world, 300)
     assert not alive(world)
@@ -223,7 +225,7 @@ def test_a_power_cut_during_a_purge_brings_nothing_back(step: float) -> None:
         delete(world, "n2", key)
     buried = [world.node(name).tombstone_responder for name in world.names]
     assert world.schedule.run_while(
-        lambda: not any(keeper.reaped for keeper in buried), world.schedule.now + 60
+        lambda: not any(keeper.purged_count for keeper in buried), world.schedule.now + 60
     )
     world.run_for(step)
     world.cut_power("n2")
@@ -258,7 +260,7 @@ def test_deleted_versions_never_come_back_under_random_faults(seed: int) -> None
     for name in world.names:
         for key in [f"k{number}" for number in range(8)]:
             assert not gone & {(key, *dot) for dot in seen(world, name, key)}
-    assert sum(world.node(name).tombstone_responder.reaped for name in world.names) > 0
+    assert sum(world.node(name).tombstone_responder.purged_count for name in world.names) > 0
 
 
 def fault(world: World, rng: Random) -> None:

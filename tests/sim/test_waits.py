@@ -35,7 +35,7 @@ def ended(world: World) -> bool:
     return len({view.layout for view in views}) == 1 and all(
         view.joined
         and view.layout.stage == "steady"
-        and not view.layout.knows(GONE)
+        and not view.layout.has_member(GONE)
         and view.layouts.acked_version == view.layout.version
         for view in views
     )
@@ -117,7 +117,7 @@ def test_a_node_that_lost_nothing_does_not_recover_its_disk() -> None:
         assert world.node(name).view.joined
         rollback = world.node(name).view.readiness.rollback
         assert rollback is not None
-        assert rollback.doubted, "one was asked, and did not answer"
+        assert rollback.has_renewed_epoch, "one was asked, and did not answer"
         silent.resume()
         world.run_for(5)
     for name in world.names:
@@ -150,8 +150,8 @@ def test_a_restored_disk_recovers_as_soon_as_a_peer_reports_the_loss() -> None:
     # The read gets no answer for as long as n1 has not given up on the silent member.
     waiting = Deferred.fromCoroutine(reading(world, "n1", "k", r=2))
     view = world.node("n1").view
-    assert view.is_doubtful("n2")
-    assert world.schedule.run_while(lambda: view.is_doubtful("n2"), world.schedule.now + 10)
+    assert view.is_suspected("n2")
+    assert world.schedule.run_while(lambda: view.is_suspected("n2"), world.schedule.now + 10)
     assert not waiting.called
     assert not refilling(world, "n1")
     knows.resume()

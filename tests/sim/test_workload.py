@@ -10,10 +10,17 @@ import pytest
 from dynamo.kernel.model.names import check_bucket, check_key
 from dynamo.sim.clients import races
 from dynamo.sim.clients.operations import OPERATIONS
-from dynamo.sim.clients.workload import BUCKETS, CHURN, KINDS, around, draw, is_known
+from dynamo.sim.clients.workload import (
+    BUCKETS,
+    CHURN_BUCKETS,
+    KINDS,
+    draw_around_faults,
+    draw_workload,
+    is_causal_key,
+)
 from dynamo.sim.faults.faults import draw_around_flips
 from dynamo.sim.run import plan, plan_with_retries
-from dynamo.sim.world.plan import LASTING_S, Operation, PlannedFault
+from dynamo.sim.world.plan import UNTIL_END_S, Operation, PlannedFault
 
 pytestmark = pytest.mark.long
 
@@ -21,7 +28,7 @@ NAMES = ["n1", "n2", "n3", "n4", "n5"]
 
 
 def drawn(seed: int = 1, seconds: float = 60.0, rate: float = 50.0) -> tuple[Operation, ...]:
-    return draw(Random(seed), names=NAMES, clients=4, seconds=seconds, rate=rate)
+    return draw_workload(Random(seed), names=NAMES, clients=4, seconds=seconds, rate=rate)
 
 
 def test_the_same_seed_draws_the_same_operations() -> None:
@@ -42,7 +49,7 @@ def test_operations_are_in_order_of_time_and_of_every_kind() -> None:
     assert {*KINDS, *races.WEIGHTS, *with_retries, "set_code"} == set(OPERATIONS)
     assert {o.entry for o in operations} == set(NAMES)
     assert {o.client for o in operations} == set(range(4))
-    assert {o.bucket for o in operations} == {*BUCKETS, *CHURN}
+    assert {o.bucket for o in operations} == {*BUCKETS, *CHURN_BUCKETS}
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -57,7 +64,7 @@ def test_all_bucket_names_and_keys_are_valid(seed: int) -> None:
 def test_known_keys_are_only_written_with_a_context() -> None:
     """After a write without a context, the oracle could not judge these keys strictly."""
     for operation in drawn():
-        if is_known(operation.key) and operation.kind in ("put", "update", "delete", "erase"):
+        if is_causal_key(operation.key) and operation.kind in ("put", "update", "delete", "erase"):
             assert operation.seen, operation
 
 
@@ -90,7 +97,7 @@ def test_a_record_is_corrupted_while_nodes_that_could_repair_it_are_down() -> No
     assert {*first.targets, *then.targets, "n3"} == {*NAMES}
     assert first.at < then.at < first.at + first.seconds + 0.5 < 31 < then.at + then.seconds
     assert [f.kind for f in flips] == ["record_flip", "record_flip"]
-    made = around(Random(1), [flip, first, then], names=NAMES, clients=2, first=1)
+    made = draw_around_faults(Random(1), [flip, first, then], names=NAMES, clients=2, first=1)
     strict = [o for o in made if o.key.startswith("c/apart")]
     assert {o.entry for o in strict if o.kind == "get"} == {*first.targets}
     assert {o.kind for o in strict} == {"create", "get"}
@@ -103,7 +110,7 @@ def test_a_key_written_with_a_wrong_clock_is_then_written_through_other_nodes() 
     Afterwards it is written through nodes with correct clocks.
     """
     jump = PlannedFault(at=30.0, kind="clock_jump", targets=("n3",), seconds=4.0, amount=500.0)
-    made = around(Random(1), [jump], names=NAMES, clients=2, first=1)
+    made = draw_around_faults(Random(1), [jump], names=NAMES, clients=2, first=1)
     assert {(o.bucket, o.key) for o in made} == {("latest", "f/h0")}
     assert {o.entry == "n3" for o in made if o.at < 34} == {True}
     assert {o.entry == "n3" for o in made if o.at > 34} == {False}
@@ -118,7 +125,7 @@ def test_a_client_with_an_old_context_writes_soon_after_a_disk_loss(
     All of this goes through one node.
     """
     lost = PlannedFault(at=30.0, kind=kind, targets=("n3",), seconds=seconds)
-    made = around(Random(1), [lost], names=NAMES, clients=2, first=1)
+    made = draw_around_faults(Random(1), [lost], names=NAMES, clients=2, first=1)
     keys = sorted({o.key for o in made if o.key.startswith("f/old")})
     assert len(keys) > 1
     for key in keys:
@@ -133,8 +140,8 @@ def test_a_client_with_an_old_context_writes_soon_after_a_disk_loss(
 
 def test_keys_are_replaced_while_some_nodes_stay_partitioned_to_the_end() -> None:
     """The keys exist before the partition. Later requests only go to the other nodes."""
-    last = PlannedFault(at=80.0, kind="partition", targets=("n1", "n2"), seconds=LASTING_S)
-    made = around(Random(1), [last], names=NAMES, clients=2, first=1)
+    last = PlannedFault(at=80.0, kind="partition", targets=("n1", "n2"), seconds=UNTIL_END_S)
+    made = draw_around_faults(Random(1), [last], names=NAMES, clients=2, first=1)
     assert all(o.entry not in last.targets for o in made if o.at > 80)
     later = [o for o in made if o.kind in ("update", "delete")]
     assert later

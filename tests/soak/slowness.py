@@ -18,7 +18,7 @@ from functools import partial
 from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import KIB, MIB, Process, start_nodes, stop_all, wait_until
 from bench.harness.report import make_parser
-from dynamo.ops.problems.rules.speed_rules import CODES
+from dynamo.ops.problems.rules.speed_rules import SLOWNESS_CODES
 
 LIMIT_S = 60.0
 PAUSED_SHARE = 0.75
@@ -63,7 +63,7 @@ def named_slow(node: Process, allowed: str = "") -> list[str]:
     """Return what a node says about slow ones, as `dynamo status` asks. Exit if that is wrong."""
     node.require("GET", "/v1/cluster")
     answer = node.require("GET", "/v1/problems")
-    slow = [each for each in json.loads(answer)["problems"] if each["code"] in CODES]
+    slow = [each for each in json.loads(answer)["problems"] if each["code"] in SLOWNESS_CODES]
     if b"firewall" in answer or any(each["about"] != allowed for each in slow):
         raise SystemExit(f"{node.name} is wrong: {answer.decode()}")
     return [f"{each['says']} {each['means']}" for each in slow]

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from dynamo.config.client_certificates import client_authorities, issue
+from dynamo.config.client_certificates import client_authorities, issue_server_certificate
 from dynamo.features.s3.commands.balancers.upstreams import Upstream, Upstreams
 from dynamo.features.s3.commands.connect import BALANCERS
 from tests.support.fork_server import die_with_parent
@@ -58,7 +58,7 @@ class Balancer:
         self.log = self.folder / "log"
         self.ca = self.folder / "ca.pem"
         self.ca.write_bytes(client_authorities([SECRET], "live"))
-        issued = issue(SECRET, "live", ["127.0.0.1", "localhost"], time.time())
+        issued = issue_server_certificate(SECRET, "live", ["127.0.0.1", "localhost"], time.time())
         (self.folder / "balancer.pem").touch(0o600)
         (self.folder / "balancer.pem").write_bytes(issued.certificate + issued.key)
         self._process: subprocess.Popen[bytes] | None = None

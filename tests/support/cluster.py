@@ -135,7 +135,7 @@ class TestCluster:
         self.rng = Random(seed)
         trace = Trace(self.schedule.seconds, None, on=False)
         self.network = Network(self.schedule, Random(seed), trace)
-        self.clock = Reactor(self.network.machine("tests", "10.0.1.1"))
+        self.clock = Reactor(self.network.add_machine("tests", "10.0.1.1"))
         """A clock that goes on when nodes are killed."""
         self.wall = WallClock(self.schedule)
         self.names = list(names)
@@ -175,7 +175,7 @@ class TestCluster:
             drive = before.drive if before is not None and not wipe else Drive()
         address = address or self.address(name)
         ip = address.partition(":")[0]
-        machine = self.network.machines.get(ip) or self.network.machine(name, ip)
+        machine = self.network.machines.get(ip) or self.network.add_machine(name, ip)
         config = self._config(name, address, seeds, settings)
         node = TestNode(self, name, machine, drive, config, speaks)
         self.nodes[name] = self.hosts[address] = node
@@ -302,7 +302,7 @@ class TestCluster:
 
     def found(self, *names: str) -> None:
         """Found the ring with these members. The other nodes are not in it."""
-        self._adopt(Layout().found_cluster([RingMember(name) for name in names], 1))
+        self._adopt(Layout().bootstrap([RingMember(name) for name in names], 1))
 
     def change(self, *names: str, removed: str = "") -> None:
         """Begin a change to a ring of these members. All nodes learn the new layout at once.
@@ -488,7 +488,7 @@ class TestCluster:
         for _ in range(1000):
             busy = [self.run(node.repair.step()) for node in up]
             if not any(busy):
-                if not any(len(node.repair._found) for node in up):
+                if not any(len(node.repair._pending_syncs) for node in up):
                     return
                 self.pass_time(1.0)
         raise AssertionError("anti-entropy does not come to an end")
@@ -566,7 +566,7 @@ class GossipCluster(TestCluster):
             node.report_transfers()
 
     def _describe(self) -> str:
-        return f"{[(n.name, n.liveness(), n.view.why_not_joined()) for n in self.up]}"
+        return f"{[(n.name, n.liveness(), n.view.not_joined_reason()) for n in self.up]}"
 
     def whole(self) -> bool:
         """Return True if all running nodes serve, use one ring, and know which nodes are up."""

@@ -21,7 +21,7 @@ from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.interfaces import Liveness, MemberStatus, Replica
-from dynamo.kernel.metrics import KINDS
+from dynamo.kernel.metrics import CORRUPTION_KINDS
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring
@@ -135,7 +135,7 @@ class ScriptedLayouts:
 
     def is_awaited(self, name: str) -> bool:
         view = self._cluster.nodes[self._name].view
-        return bool(view.is_healthy(name) or view.is_doubtful(name))
+        return bool(view.is_healthy(name) or view.is_suspected(name))
 
     def report_synced(self, version: int) -> None:
         self.said.append(version)
@@ -208,19 +208,19 @@ class ScriptedView:
         self.watchers: list[Callable[[str, Liveness], None]] = []
         self._far: dict[str, Replica] = {}
 
-    def why_not_joined(self) -> str:
+    def not_joined_reason(self) -> str:
         return "" if self.joined else "Waiting for the seeds."
 
-    def why_fewer_processes(self) -> str:
+    def process_shortfall_reason(self) -> str:
         return ""
 
     def is_healthy(self, name: str) -> bool:
         return self.believed.get(name, "alive") == "alive"
 
-    def is_doubtful(self, name: str) -> bool:
+    def is_suspected(self, name: str) -> bool:
         return self.believed.get(name, "alive") == "suspect"
 
-    may_answer = is_doubtful
+    may_respond = is_suspected
 
     async def refresh(self) -> None: ...
 
@@ -250,9 +250,9 @@ class ScriptedView:
     def may_be_stale(self) -> bool:
         return self.has_slept
 
-    may_lack_writes = may_lack_metadata = may_be_stale
+    may_have_missed_writes = may_have_missed_metadata = may_be_stale
 
-    def patience_s(self) -> float:
+    def silence_grace_s(self) -> float:
         return 0.0
 
     def may_be_read_early(self) -> bool:
@@ -290,7 +290,7 @@ class ScriptedView:
 
     def record_origin(self, origin: MessageOrigin) -> None: ...
 
-    def remind(self, name: str) -> Deferred[None]:
+    def send_reminder(self, name: str) -> Deferred[None]:
         self.reminded.append(name)
         return succeed(None)
 
@@ -393,7 +393,7 @@ class TestNode(OpenNode):
 
         Tests set `syncs` or `refills` to False to let a ring change or a disk recovery wait.
         """
-        if self.refills and self.node_state.refilling and self.view.joined:
+        if self.refills and self.node_state.is_refilling and self.view.joined:
             self.node_state.end_refill().addErrback(lambda f: None)
         if self.syncs:
             self.view.layouts.report_synced(self.view.layout.version)
@@ -444,7 +444,7 @@ class TestNode(OpenNode):
     @property
     def corrupt(self) -> list[str]:
         """The kinds of all corrupt data that this process has found, in alphabetical order."""
-        found = {kind: self.metrics._corrupt.labels(kind)._value.get() for kind in KINDS}
+        found = {kind: self.metrics._corrupt.labels(kind)._value.get() for kind in CORRUPTION_KINDS}
         return [kind for kind in sorted(found) for _ in range(int(found[kind]))]
 
     def held(self, key: str, bucket: str = "b") -> Record:
@@ -458,7 +458,7 @@ class TestNode(OpenNode):
     def damage(self, key: str, table: str = "records", at: int = -1, bucket: str = "b") -> None:
         """Flip a bit in the stored row of a key."""
         rows_of = self.engine.tables[table]
-        row = row_keys.row(self.buckets.get(bucket).bucket_id, key.encode())
+        row = row_keys.row_key(self.buckets.get(bucket).bucket_id, key.encode())
         rotten = bytearray(rows_of.values[row])
         rotten[at] ^= 4
         rows_of.set(row, bytes(rotten))

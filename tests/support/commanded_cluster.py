@@ -35,11 +35,11 @@ class CommandedCluster(Cluster):
     def dynamo(self, line: str, at: str = "") -> Result:
         """Run a command line without its first word. `at` is the default node."""
         host = self.world.hosts[at or self._find_active_node()]
-        session = Session(Timing(lambda: self.time, self.run, host.wall))
+        session = Session(Timing(lambda: self.time, self.run, host.wall_clock))
         session.node = f"{host.machine.ip}:{API_PORT}"
         with (
             patch.object(ConnectionPools, "send", self._send),
-            patch("dynamo.cli.health.ASKED_AT_ONCE", 1),
+            patch("dynamo.cli.health.CONCURRENT_QUERIES", 1),
             patch("dynamo.client.session.member_cache_file", lambda: None),
             patch("dynamo.cli.commands.doctor.exists", lambda path, if_unknown: False),
         ):
@@ -56,7 +56,7 @@ class CommandedCluster(Cluster):
     def lose(self, *hosts: str) -> None:
         """Destroy machines with their disks, and wait until the others have noticed."""
         world = self.world
-        names = [name for host in hosts for name in self._members(host, running=True)]
+        names = [name for host in hosts for name in self._expand_name(host, running=True)]
         for name in names:
             world.cut_power(name)
             world.hosts[name].drive.wipe()
@@ -70,15 +70,15 @@ class CommandedCluster(Cluster):
     def rebuild(self, host: str) -> None:
         """Start a lost node empty, with the running nodes as seeds, and wait until it serves."""
         world = self.world
-        world.changing = True
+        world.has_ring_changes = True
         world.members = tuple(world.running())
-        for name in world.wanted_of(host):
+        for name in world.configured_members(host):
             assert world.start(name)
 
         def is_serving() -> bool:
             return host not in world.running() or world.node(host).view.joined
 
-        assert world.run_until(is_serving, 0.5, 60), world.node(host).view.why_not_joined()
+        assert world.run_until(is_serving, 0.5, 60), world.node(host).view.not_joined_reason()
         self.run(2)
 
     def _find_active_node(self) -> str:
@@ -111,6 +111,6 @@ class CommandedCluster(Cluster):
     def _exchange(self, address: Any, request: bytes, timeout_s: float) -> Response:
         is_head = request.startswith(b"HEAD")
         while True:
-            pending = self._client.ask(address, request, head=is_head, seconds=timeout_s)
+            pending = self._client.send(address, request, head=is_head, timeout_s=timeout_s)
             if not (response := self.world.schedule.wait(pending)).stale:
                 return response

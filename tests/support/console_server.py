@@ -19,7 +19,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 import msgspec
 
 from dynamo.features.access.openapi import CredentialSchemes
-from dynamo.features.console.api import load_files, read_files
+from dynamo.features.console.api import build_responses, read_files
 from dynamo.rest.openapi.document import build_document
 from tests.support.fake_cluster import MadeUpCluster
 from tests.support.routes import find_apis
@@ -161,8 +161,8 @@ class Handler(BaseHTTPRequestHandler):
     def _file(self, name: str) -> None:
         if name == "index.html":  # A reload shows what somebody has changed in the files.
             read_files.cache_clear()
-            load_files.cache_clear()
-        found = load_files().get(name)
+            build_responses.cache_clear()
+        found = build_responses().get(name)
         if found is None:
             self._answer(404, {"detail": f"There is no file {name}."})
             return

@@ -22,7 +22,7 @@ from dynamo.kernel.storage.records import chunk_references
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.recount import Recount
-from dynamo.runtime.worker_threads import Run, run_here
+from dynamo.runtime.worker_threads import Executor, run_inline
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.memory_chunks import MemoryChunks
 
@@ -30,12 +30,14 @@ T = TypeVar("T")
 BUCKET_ID = b"bucket-1"
 
 
-def build_records(engine: Engine, chunks: Chunks, run: Run = run_here, **parts: Any) -> RecordStore:
+def build_records(
+    engine: Engine, chunks: Chunks, run: Executor = run_inline, **parts: Any
+) -> RecordStore:
     """Return a store of records. `run` runs its commits, and `parts` replace the defaults."""
     committer = GroupCommitter(engine, run)
     defaults: dict[str, Any] = {
         "committer": committer,
-        "preloader": preloader(run_here),
+        "preloader": preloader(run_inline),
         "observe": lambda stamp: None,
         "merkle_index": MerkleIndex(8, lambda bucket_id: 3),
         "buckets": buckets_with_siblings(engine, committer),
@@ -137,11 +139,11 @@ class Disk:
         return now(self.records.merge(BUCKET_ID, key, record, **more))
 
     def hold(self, target: str, key: bytes, record: Record, **more: Any) -> Record:
-        return now(self.records.store_for_other(target, BUCKET_ID, key, record, **more))
+        return now(self.records.store_fallback(target, BUCKET_ID, key, record, **more))
 
     def drop(self, target: str) -> None:
         """Drop all hints for a target, as after their delivery."""
-        found = self.records.hints.batch(self.engine.view(), target, b"", 1000)
+        found = self.records.hints.read_batch(self.engine.view(), target, b"", 1000)
         now(self.records.drop_hints(target, "me", [hint for _, hint in found]))
 
     def read(self, key: bytes) -> Record:
@@ -155,13 +157,13 @@ class Disk:
         return now(Deferred.fromCoroutine(sweep_chunks(self.records)))
 
     def references(self, *digests: bytes) -> list[int]:
-        return [chunk_references.references(self.engine.view(), digest) for digest in digests]
+        return [chunk_references.count_references(self.engine.view(), digest) for digest in digests]
 
     def rows(self, table: str) -> int:
         return sum(1 for _ in self.engine.view().scan(table, b""))
 
 
-def preloader(run: Run) -> Preloader:
+def preloader(run: Executor) -> Preloader:
     """Return the preloader of a disk in memory, which is never slow."""
     return Preloader(run, lambda: 0.0)
 

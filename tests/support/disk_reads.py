@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dynamo.kernel.coordinator.reads import PATIENCE_S
+from dynamo.kernel.coordinator.reads import OWNER_TIMEOUT_S
 from dynamo.kernel.storage.disk.preloader import Preloader
 from tests.support.cluster import TestCluster
 
@@ -10,7 +10,7 @@ from tests.support.cluster import TestCluster
 class ReadDisk(Preloader):
     """A fast disk from which the node has to read all bodies."""
 
-    is_disk_read = True
+    has_recent_miss = True
     is_needed = False
 
 
@@ -35,5 +35,5 @@ def lagging_owner() -> tuple[TestCluster, str]:
     cluster.heal()
     for other in others:
         cluster.cut(other)
-    cluster.link(owner, holder).delay = PATIENCE_S
+    cluster.link(owner, holder).delay = OWNER_TIMEOUT_S
     return cluster, owner

@@ -14,7 +14,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import S3_PORT, World
@@ -47,7 +47,9 @@ class DistantSites:
 
     async def send(self, method: str, target: str, body: bytes = b"") -> Response:
         request = request_bytes(method.encode(), f"/far/{target}".encode(), [], body)
-        response = await self._client.ask(self._world.address("n1", S3_PORT), request, seconds=60)
+        response = await self._client.send(
+            self._world.address("n1", S3_PORT), request, timeout_s=60
+        )
         assert 200 <= response.status < 300, response
         return response
 
@@ -74,6 +76,6 @@ class DistantSites:
                 await job(f"{client}-{repeat}")
                 latencies.append(self._clock.seconds() - started_at)
 
-        work = all_results(map(run_client, range(clients)))
+        work = gather_results(map(run_client, range(clients)))
         self._world.schedule.wait(Deferred.fromCoroutine(work))
         return float(median(latencies) / self._round_trip_s)

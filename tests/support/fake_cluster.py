@@ -24,7 +24,7 @@ from dynamo.features.mirrors.rules.problems import mirror_problems
 from dynamo.features.webhooks.rules.problems import webhook_problems
 from dynamo.kernel.hosts import member_name
 from dynamo.ops.problems.rules.cluster_rules import find_problems
-from dynamo.ops.problems.rules.snapshot import Neighbour, Partitions, Problem, Snapshot
+from dynamo.ops.problems.rules.snapshot import Partitions, PeerSnapshot, Problem, Snapshot
 from tests.support.surveys import availability_of
 
 ROWS_MAX = 1024
@@ -187,13 +187,13 @@ class MadeUpCluster:
             silent=gone,
             partitions=partitions,
             availability=availability_of(partitions.unreadable),
-            neighbours=tuple(
-                Neighbour(
+            peers=tuple(
+                PeerSnapshot(
                     name=name,
                     liveness="dead",
-                    away_s=(now - self.away[name]).total_seconds() + 0.1,
-                    kept=kept // len(gone),
-                    keepers=keepers,
+                    downtime_s=(now - self.away[name]).total_seconds() + 0.1,
+                    hint_count=kept // len(gone),
+                    hint_holders=keepers,
                 )
                 for name in gone
             ),

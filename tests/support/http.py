@@ -153,7 +153,7 @@ class Client:
         """Let the channel handle all pipelined requests that are due."""
         self._work()
         while self.channel._is_next_request_due:
-            self.channel._next_request_now()
+            self.channel._run_scheduled_request()
             self._work()
 
     def expects(self, data: bytes) -> None:

@@ -13,7 +13,7 @@ import attrs
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
-from dynamo.errors import DynamoError, NotReady, PeerBroke, PeerUnreachable
+from dynamo.errors import DynamoError, NotReady, PeerProtocolError, PeerUnreachable
 from dynamo.errors import StorageFull as Full
 from dynamo.kernel.gossip.datagram_codec import BadDatagram
 from dynamo.kernel.quorum.latency import PeerLatency
@@ -67,15 +67,15 @@ class FarPeer:
     def latency(self) -> PeerLatency:
         return self._here.cluster.link(self._here.name, self.name).estimate
 
-    async def hello(self, timeout: float, *, asker: str = "") -> NodeInfo:
+    async def hello(self, timeout: float, *, requester: str = "") -> NodeInfo:
         def do(there: TestNode) -> bytes:
-            return node_info.encode_hello(there.with_release(there.view.answer_hello(asker)))
+            return node_info.encode_hello(there.with_release(there.view.handle_hello(requester)))
 
         return node_info.decode_hello(await self._carry("hello", do, timeout))
 
     async def exchange_state(self, state: bytes, timeout: float) -> bytes:
         def do(there: TestNode) -> Any:
-            return there.view.answer_exchange(state)
+            return there.view.handle_exchange(state)
 
         try:
             answer: bytes = await self._carry("state", do, timeout)
@@ -83,7 +83,7 @@ class FarPeer:
             raise PeerUnreachable(self.name, "answered 400 to a state") from None
         return answer
 
-    def give_up(self) -> None: ...
+    def fail_pending(self) -> None: ...
 
     def call(self, op: PeerRequest) -> Deferred[PeerReply]:
         data = encode_batch([op])
@@ -106,7 +106,7 @@ class FarPeer:
             if isinstance(result, ErrorReply):
                 raise error_codec.decode_error(self.name, result)
             if not isinstance(result, op.reply_type):
-                raise PeerBroke(self.name, "sent a reply of the wrong type")
+                raise PeerProtocolError(self.name, "sent a reply of the wrong type")
             return result
 
         return self._carry(op, do).addCallback(decoded)
@@ -123,7 +123,9 @@ class FarPeer:
         def do(there: TestNode) -> Deferred[None]:
             return there.local.write_chunk(digest, bytes(data), upload)
 
-        return self._chunk(("write", digest), do, PeerBroke(self.name, "answered 400 to a chunk"))
+        return self._chunk(
+            ("write", digest), do, PeerProtocolError(self.name, "answered 400 to a chunk")
+        )
 
     def _chunk(
         self, what: object, do: Callable[[TestNode], Deferred[Any]], error: Exception

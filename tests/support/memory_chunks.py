@@ -8,8 +8,8 @@ from functools import partial
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import MissingChunks, StorageFull
-from dynamo.kernel.storage.disk.chunks import IN_QUARANTINE, ChunkSize, digest_of, verify
-from dynamo.runtime.worker_threads import Run, run_here
+from dynamo.kernel.storage.disk.chunks import IN_QUARANTINE, ChunkSize, digest_of, verify_digest
+from dynamo.runtime.worker_threads import Executor, run_inline
 
 
 class MemoryChunks:
@@ -21,7 +21,7 @@ class MemoryChunks:
 
     def __init__(
         self,
-        run: Run = run_here,
+        run: Executor = run_inline,
         *,
         stored: dict[bytes, bytes] | None = None,
         bytes_max: int | None = None,
@@ -30,7 +30,7 @@ class MemoryChunks:
         self.aside: dict[bytes, bytes] = {}
         """The chunks that no record claims."""
         self.quarantine: dict[bytes, bytes] = {}
-        self.is_doubted = False
+        self.needs_audit = False
         self.is_complete: Callable[[], bool] = lambda: False
         self.was_complete = False
         self.before_compressing: Callable[[], Deferred[None]] | None = None
@@ -65,7 +65,7 @@ class MemoryChunks:
     def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         return self._run(lambda: self._read(digest)[start:stop])
 
-    def names(self, first: int) -> Deferred[list[bytes]]:
+    def list_digests(self, first: int) -> Deferred[list[bytes]]:
         if first == IN_QUARANTINE:
             return self._run(lambda: sorted(self.quarantine))
         return self._run(lambda: sorted(name for name in self.stored if name[0] == first))
@@ -98,7 +98,7 @@ class MemoryChunks:
         return sum(map(len, self.stored.values()))
 
     def _write(self, digest: bytes, data: bytes, uses_reserve: bool = False) -> None:
-        verify(digest, data)
+        verify_digest(digest, data)
         if self.stored.get(digest) == data:
             return
         if (free := self.free_bytes(uses_reserve=uses_reserve)) is not None and len(data) > free:
@@ -114,4 +114,4 @@ class MemoryChunks:
             self.quarantine[digest] = self.stored.pop(digest, data)
         elif self.quarantine.pop(digest, None) is not None:
             self.stored[digest] = data
-        return verify(digest, data)
+        return verify_digest(digest, data)

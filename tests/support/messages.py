@@ -18,11 +18,11 @@ from dynamo.node.messages import PEER_MESSAGES
 
 
 def decode_ops(data: bytes) -> list[PeerRequest]:
-    return PEER_MESSAGES.requests.open(data)[1]
+    return PEER_MESSAGES.requests.decode(data)[1]
 
 
 def decode_replies(data: bytes) -> list[PeerReply]:
-    return PEER_MESSAGES.replies.open(data)[1]
+    return PEER_MESSAGES.replies.decode(data)[1]
 
 
 class SameRelease:
@@ -50,10 +50,10 @@ class Loner:
 
     def record_origin(self, origin: object) -> None: ...
 
-    def why_refused(self, origin: object, *, has_records: bool) -> str:
+    def refusal_reason(self, origin: object, *, has_records: bool) -> str:
         return ""
 
-    def patience_s(self) -> float:
+    def silence_grace_s(self) -> float:
         return 0.0
 
     def report_request(self, name: str, ok: bool) -> None:

@@ -50,7 +50,7 @@ class Receiver(Factory):
     noisy = False
 
     def __init__(self, network: Network, ip: str = IP, port: int = PORT) -> None:
-        self.reactor = Reactor(network.machines.get(ip) or network.machine("receiver", ip))
+        self.reactor = Reactor(network.machines.get(ip) or network.add_machine("receiver", ip))
         self.answer: Callable[[Posted], int | None] = lambda posted: 200
         self.delay: Callable[[Posted], float] = lambda posted: 0.0
         """Returns the seconds after which the answer is sent."""

@@ -58,7 +58,7 @@ def ask(
 
 def layouts(cluster: GossipCluster) -> set[Layout]:
     """Return the layouts of all running nodes that were not removed from the ring."""
-    return {node.view.layout for node in cluster.up if not node.layout_store.out}
+    return {node.view.layout for node in cluster.up if not node.layout_store.has_left}
 
 
 def one_ring(cluster: GossipCluster, *names: str) -> bool:
@@ -66,7 +66,7 @@ def one_ring(cluster: GossipCluster, *names: str) -> bool:
 
     Without names, the ring must have all running nodes that were not removed.
     """
-    inside = [node for node in cluster.up if not node.layout_store.out]
+    inside = [node for node in cluster.up if not node.layout_store.has_left]
     members = set(names) or {node.name for node in inside}
     return len(layouts(cluster)) == 1 and all(
         node.view.layout.stage == "steady"

@@ -80,7 +80,7 @@ class S3Cluster:
 
     def __init__(self, size: int = 3, *, client_ip: str = LOOPBACK, **settings: Any) -> None:
         self.cluster = GossipCluster(serves=True)
-        self.reactor = Reactor(self.cluster.network.machine("client", client_ip))
+        self.reactor = Reactor(self.cluster.network.add_machine("client", client_ip))
         self._http = HttpClient(self.reactor)
         self.cluster.form(*(f"n{number}" for number in range(1, size + 1)), **settings)
 
@@ -107,7 +107,7 @@ class S3Cluster:
         place = (self.cluster.nodes[at].machine.ip, port)
         for number, request in enumerate(requests):
             is_head = request.startswith(b"HEAD ")
-            asked = self._http.ask(place, request, head=is_head, seconds=PATIENCE_S)
+            asked = self._http.send(place, request, head=is_head, timeout_s=PATIENCE_S)
             asked.addCallback(partial(got.__setitem__, number))
         self.cluster.until(lambda: len(got) == len(requests), "all are answered", 2 * PATIENCE_S)
         return [_answer(got[number]) for number in range(len(requests))]
@@ -118,7 +118,7 @@ class S3Cluster:
         """Send the bytes of a request, and return a list that will have the answer."""
         got: list[Response] = []
         place = (self.cluster.nodes[at].machine.ip, port)
-        self._http.ask(place, request, seconds=PATIENCE_S).addCallback(got.append)
+        self._http.send(place, request, timeout_s=PATIENCE_S).addCallback(got.append)
         return got
 
     def connect(self) -> Client:

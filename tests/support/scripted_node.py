@@ -22,7 +22,7 @@ from blake3 import blake3
 from click.testing import CliRunner, Result
 
 from dynamo.cli.root import root
-from dynamo.client.node_client import Timing, quoted
+from dynamo.client.node_client import Timing, quote_segment
 from dynamo.client.session import Session
 from tests.support.cluster import API_PORT
 from tests.support.s3 import S3Cluster
@@ -146,7 +146,7 @@ class ScriptedNode:
 
 
 def _file_path(bucket: str, key: str) -> str:
-    return f"/v1/buckets/{bucket}/objects/{quoted(key)}"
+    return f"/v1/buckets/{bucket}/objects/{quote_segment(key)}"
 
 
 def _end_to_end(headers: Mapping[str, str]) -> dict[str, str]:

@@ -122,7 +122,7 @@ def administer(send: Send, site: Site, disk: Path) -> None:
 
     first, *_, last = site.names
     for node in site.cluster.up:
-        node.self_check.room.store.disk.health.space = DiskSpace(10**11, 10**11, node.name)
+        node.self_check.capacity.store.disk.health.space = DiskSpace(10**11, 10**11, node.name)
     post("/v1/disks", node=first, add=str(disk), force=True, dry_run=True)
     (disk / "chunks").mkdir()
     post("/v1/disks/salvage", node=first, folder=str(disk))

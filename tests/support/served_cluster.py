@@ -45,9 +45,11 @@ class ServedCluster(Cluster):
 
     def fill(self, bucket: str, *keys: str) -> None:
         """Create a bucket with small files."""
-        self._ask("", requests.put_bucket(bucket, BucketProperties()), (201,))
+        self._send_request("", requests.put_bucket(bucket, BucketProperties()), (201,))
         for key in keys:
-            self._ask("", requests.on_object(b"PUT", bucket, key, {}, [], b"text"), range(200, 300))
+            self._send_request(
+                "", requests.object_request(b"PUT", bucket, key, {}, [], b"text"), range(200, 300)
+            )
 
     def open(self) -> None:
         """Begin to answer at `url`."""
@@ -66,7 +68,7 @@ class ServedCluster(Cluster):
             ready = self._sockets.select(STEP_S)
             with self:
                 for key, _ in ready:
-                    self._accept() if key.data is None else key.data.pass_on()
+                    self._accept() if key.data is None else key.data.forward()
                 now = time.monotonic()
                 self.run(min(now - before, 10 * STEP_S))
                 before = now
@@ -95,7 +97,7 @@ class _Relay(Protocol, ClientFactory):
     def connectionMade(self) -> None:
         self._sockets.register(self._real, selectors.EVENT_READ, self)
 
-    def pass_on(self) -> None:
+    def forward(self) -> None:
         """Send the node what the browser has sent."""
         data = b""
         with suppress(OSError):

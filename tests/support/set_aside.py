@@ -12,10 +12,10 @@ from tests.support.cluster import TestCluster
 def remove_all(step, txn, effects) -> None:
     """Apply `set_aside` or `delete_record` to every record."""
     for table in record_rows.TABLES:
-        for base in list(row_keys.bases_in(txn, table)):
-            for key, _ in list(row_keys.walk(txn, table, base)):
-                kept = record_rows.look(txn, table, base, key)
-                if kept is not record_rows.NOTHING:
+        for base in list(row_keys.scan_bases(txn, table)):
+            for key, _ in list(row_keys.walk_keys(txn, table, base)):
+                kept = record_rows.read_stored(txn, table, base, key)
+                if kept is not record_rows.NO_ROW:
                     step(txn, effects, table, base, key, kept)
 
 

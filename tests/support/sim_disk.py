@@ -16,7 +16,7 @@ from dynamo.kernel.storage.disk.changed_rows import ChangedRows
 from dynamo.kernel.storage.disk.engine import Job, PageRun, TouchedPages
 from dynamo.sim.world.disk import LATENCY_S, SimDisk, SimulatedDrive
 from dynamo.sim.world.disk_chunks import ChunkFiles, SimChunks
-from dynamo.sim.world.disk_timing import DiskLatency, Process
+from dynamo.sim.world.disk_timing import DiskLatency, DiskProcess
 from dynamo.sim.world.memory_tables import StoreView
 from tests.support.disk import now
 
@@ -72,10 +72,10 @@ class WaitingEngine:
         return self.disk.engine.touch_index(table, start, count)
 
     def begin_read(self, table: str, key: bytes) -> int:
-        return self.disk.engine.begin_read(table, key)
+        return self.disk.engine.prefetch_value(table, key)
 
-    def has_read(self, number: int) -> bool:
-        return self.disk.engine.has_read(number)
+    def poll_prefetch(self, number: int) -> bool:
+        return self.disk.engine.poll_prefetch(number)
 
     def evict_value(self, table: str, key: bytes) -> None:
         self.disk.engine.evict_value(table, key)
@@ -84,16 +84,16 @@ class WaitingEngine:
         return self.disk.engine.has_loaded(table, key, size)
 
     def pages(self, table: str) -> int:
-        return self.disk.engine.pages(table)
+        return self.disk.engine.count_pages(table)
 
-    def next_pages(self, table: str, start: bytes, count: int) -> PageRun:
-        return self.disk.engine.next_pages(table, start, count)
+    def measure_pages(self, table: str, start: bytes, count: int) -> PageRun:
+        return self.disk.engine.measure_pages(table, start, count)
 
     def commit(self, jobs: Sequence[Job]) -> list[Any]:
         return wait(self.clock, self.disk.run(lambda: self.disk.engine.commit(jobs)))
 
     def number(self) -> int:
-        return self.disk.engine.number()
+        return self.disk.engine.commit_number()
 
     def bytes_used(self) -> int:
         return self.disk.engine.bytes_used()
@@ -107,7 +107,7 @@ class WaitingChunks(SimChunks):
 
     def __init__(self, shelves: ChunkFiles, clock: Clock) -> None:
         pace = DiskLatency(clock, random.Random(0), LATENCY_S)
-        super().__init__(shelves, Process(pace, []), lambda uses_reserve: None)
+        super().__init__(shelves, DiskProcess(pace, []), lambda uses_reserve: None)
         self.clock = clock
 
     def write(self, digest: bytes, data: bytes, **options: bool) -> Deferred[None]:
@@ -116,8 +116,8 @@ class WaitingChunks(SimChunks):
     def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         return self._waited(super().read(digest, start, stop))
 
-    def names(self, first: int) -> Deferred[list[bytes]]:
-        return self._waited(super().names(first))
+    def list_digests(self, first: int) -> Deferred[list[bytes]]:
+        return self._waited(super().list_digests(first))
 
     def _waited(self, done: Deferred[T]) -> Deferred[T]:
         while not done.called and self.clock.calls:

@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.protocol import ClientFactory, DatagramProtocol, Protocol
 
 from dynamo.kernel.ring.layout.layout import NONE, Layout
-from dynamo.sim.faults.faults import Faults
+from dynamo.sim.faults.faults import FaultInjector
 from dynamo.sim.world.network import Machine
 from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.reactor import Reactor
@@ -82,14 +82,14 @@ class FakeOracle:
         self.told.append(name)
         self.knowing.append(knowing)
 
-    def lags(self, row: bytes) -> bool:
+    def has_stale_replica(self, row: bytes) -> bool:
         return False
 
     @property
     def layout(self) -> Layout:
         return self.last
 
-    def joins(self, name: str) -> None:
+    def track_node(self, name: str) -> None:
         self.told.append(f"{name} joins")
 
     def serves(self, text: str) -> None:
@@ -102,7 +102,7 @@ class Bench:
     def __init__(self, size: int = 3, *, nodes: bool = True, clients: int = 0) -> None:
         self.world = World(7, size, settings={"cluster": {"partitions": 16}}, traced=True)
         self.oracle = FakeOracle()
-        self.faults = Faults(self.world, self.oracle)
+        self.faults = FaultInjector(self.world, self.oracle)
         self.ears: dict[str, Ear] = {}
         self.lines: dict[str, Lines] = {}
         self.reactors: dict[str, Reactor] = {}
@@ -130,7 +130,7 @@ class Bench:
 
     def inject(self, kind: str, *targets: str, seconds: float = 10.0, amount: float = 0.0) -> None:
         """Start a fault now."""
-        self.faults.begin(
+        self.faults.schedule_faults(
             [PlannedFault(at=0.0, kind=kind, targets=targets, seconds=seconds, amount=amount)]
         )
         self.world.run_for(0.0)

@@ -25,7 +25,7 @@ class Site(S3Cluster):
     def __init__(self, first=None, number=1, size=1, **settings: Any) -> None:
         self.cluster = cluster = GossipCluster(number, serves=True)
         if first is None:
-            self.reactor = type(cluster.clock)(cluster.network.machine("client", "127.0.0.1"))
+            self.reactor = type(cluster.clock)(cluster.network.add_machine("client", "127.0.0.1"))
         else:
             self.reactor = first.reactor
             for shared in ("schedule", "network", "clock", "wall"):
@@ -62,7 +62,7 @@ class Site(S3Cluster):
         self.restart()
         return snapshot
 
-    def put_back(self, snapshot):
+    def restored_writes(self, snapshot):
         """Start the first node from a snapshot, after a moment."""
         self.cluster.nodes[self.names[0]].kill()
         self.cluster.pass_time(1.5)

@@ -117,7 +117,7 @@ class Bed:
     def liveness(self, name: str) -> str:
         """Return what the machine believes of a member, or "unknown" if it has no record of it."""
         member = self.swim.member(name)
-        return "unknown" if member is None else member.liveness.word
+        return "unknown" if member is None else member.liveness.label
 
     def _keep(self, effects: list[Effect]) -> list[Effect]:
         self.effects += effects

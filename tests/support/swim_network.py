@@ -207,7 +207,7 @@ class SwimNetwork(Agenda):
     def view(self, name: str) -> dict[str, str]:
         """Return what one node believes of the members that have not left."""
         members = self.nodes[name].swim.members()
-        return {m.name: m.liveness.word for m in members if m.liveness is not Liveness.LEFT}
+        return {m.name: m.liveness.label for m in members if m.liveness is not Liveness.LEFT}
 
     def agreed(self) -> bool:
         """Return True if all running nodes hold the same records, and only running nodes alive.
@@ -229,7 +229,7 @@ class SwimNetwork(Agenda):
     def all_say(self, name: str, word: str) -> bool:
         """Return True if every other running node believes this of `name`."""
         return all(
-            (m := node.swim.member(name)) is not None and m.liveness.word == word
+            (m := node.swim.member(name)) is not None and m.liveness.label == word
             for node in self.up
             if node.swim.me.name != name
         )

@@ -61,7 +61,7 @@ def check_invariants(node: Node, now: float) -> None:
     """
     swim = node.swim
     assert swim.me.liveness in (Liveness.ALIVE, Liveness.LEFT), "believes itself dead"
-    assert swim.pending <= QUEUE_MAX
+    assert swim.pending_updates <= QUEUE_MAX
     assert swim.wake_at >= now, "an alarm was set in the past"
     members = swim.members()
     if members == node.checked:
@@ -83,6 +83,6 @@ def check_verdict(node: Node, effect: MemberChanged, now: float) -> None:
     if "suspected for" in effect.cause:
         begun, count = node.suspected[effect.member.name]
         settings = node.swim._local.settings
-        low, _ = suspicion.bounds(settings, max(1, count - 1))
+        low, _ = suspicion.timeout_bounds(settings, max(1, count - 1))
         low *= settings.refused_share if effect.member.name in node.refused else 1
         assert now - node.stalled - begun >= low - 1e-2, effect

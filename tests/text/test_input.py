@@ -10,19 +10,19 @@ from hypothesis import strategies as st
 from dynamo.errors import BadRequest
 from dynamo.rest.json_body import decode_body
 from dynamo.text import phrases
-from dynamo.text.credentials import find_mistake, tidy_key
+from dynamo.text.credentials import find_mistake, normalize_key
 from dynamo.text.decoding import decode_text
 from dynamo.text.keys import split_key
 from dynamo.text.quantities import (
     read_boolean,
     read_days,
     read_duration,
+    read_integer,
     read_number,
     read_rate,
     read_seconds,
     read_share,
     read_size,
-    read_whole,
 )
 from dynamo.text.timestamps import read_deadline
 from dynamo.text.values import DAYS, RATE, SIZE
@@ -47,7 +47,7 @@ SPELLINGS = {
     },
     read_seconds: {90: ("90", "90.0", "1m30s", "9e1")},
     read_days: {14: ("14", "14d", "2 weeks", "336h")},
-    read_whole: {10_000: ("10000", "10,000", "10_000", "10'000", "10000.0", "1e4", "010000")},
+    read_integer: {10_000: ("10000", "10,000", "10_000", "10'000", "10000.0", "1e4", "010000")},
     read_number: {0.8: ("0.8", "0,8", "8e-1"), 1.5: ("1.500",)},
     read_share: {0.8: ("0.8", "80%", "80 %")},
     read_boolean: {True: ("true", "True", "YES", "on", "1"), False: ("false", "No", "off", "0")},
@@ -74,8 +74,8 @@ def test_all_spellings_of_a_quantity_mean_the_same(read):
         (read_duration, "P1M", "is not a duration"),
         (read_duration, "1h30", "is not a duration"),
         (read_days, "36h", "is not a whole number of days; write 2d"),
-        (read_whole, "10.000", "is ambiguous; write 10000 or 10"),
-        (read_whole, "2.5", "is not a whole number"),
+        (read_integer, "10.000", "is ambiguous; write 10000 or 10"),
+        (read_integer, "2.5", "is not a whole number"),
         (read_number, "nan", "is not a number"),
         (split_key, "secret-alone", "is not a key"),
     ],
@@ -87,11 +87,11 @@ def test_unparsable_input_is_rejected_with_its_cause(read, text, cause):
 
 @given(st.integers(1, 10**17))
 def test_printed_values_can_be_parsed(count):
-    for printed in (phrases.size(count), phrases.format_size(count)):
+    for printed in (phrases.render_size(count), phrases.format_size(count)):
         assert read_size(printed) == read_rate(f"{printed}/s") == pytest.approx(count, rel=0.06)
-    for printed in (phrases.span(count), phrases.format_time(count)):
+    for printed in (phrases.render_duration(count), phrases.format_time(count)):
         assert read_duration(printed) == pytest.approx(count, rel=0.26)
-    assert read_whole(phrases.number(count)) == count
+    assert read_integer(phrases.render_number(count)) == count
 
 
 @given(st.text("0123456789.,_' -+eEkKMiBbsdhPT/%$²٣", max_size=12))
@@ -170,7 +170,7 @@ KEY_ID = "DKMGNZESVJQVBRW3TOV5P5"
 
 @pytest.mark.parametrize("text", [f"{KEY_ID}:a-b", f'"{KEY_ID}.a-b"'])
 def test_the_command_takes_a_key_with_a_colon_or_in_quotes(text):
-    assert tidy_key(text) == f"{KEY_ID}.a-b"
+    assert normalize_key(text) == f"{KEY_ID}.a-b"
 
 
 @pytest.mark.parametrize(

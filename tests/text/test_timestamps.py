@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.text.phrases import moment
+from dynamo.text.phrases import render_time
 from dynamo.text.timestamps import read_moment, timestamp
 
 NOW = datetime.fromisoformat("2026-12-25T12:00:00Z").timestamp()
@@ -83,7 +83,7 @@ def test_node_requires_a_time_zone() -> None:
 
 @given(st.integers(10**12, int(NOW * 1000)) | st.integers(1_792_886_000_000, 1_792_894_000_000))
 def test_printed_timestamp_covers_the_original_instant(ms: int) -> None:
-    for text in (timestamp(ms), moment(timestamp(ms), NOW, with_seconds=True), str(ms)):
+    for text in (timestamp(ms), render_time(timestamp(ms), NOW, with_seconds=True), str(ms)):
         first_ms, last_ms = read_moment(text, NOW, is_local=True)
         assert last_ms - 1000 < first_ms <= ms <= last_ms
 

@@ -13,13 +13,20 @@ import click
 from dynamo.cli import deleted_buckets
 from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import Failure
-from dynamo.client.node_client import NodeAnswer, quoted
+from dynamo.client.node_client import NodeAnswer, quote_segment
 from dynamo.client.option_types import COUNT, RETENTION, SIZE
 from dynamo.client.paths import STORED_PATH
 from dynamo.client.session import Session, confirm, confirm_or_warn, with_cluster, with_yes
 from dynamo.client.terminal import print_table, print_text
 from dynamo.features.erasure_coding import cli_output as codes
-from dynamo.text.phrases import MISSING, format_count, moment, number, printable, size
+from dynamo.text.phrases import (
+    MISSING,
+    format_count,
+    printable,
+    render_number,
+    render_size,
+    render_time,
+)
 
 PROPERTIES = ("n", "r", "w", "conflicts", "quorum", "public", "max_bytes")
 
@@ -38,7 +45,7 @@ def with_properties(subcommand: Callable[..., Any]) -> Callable[..., Any]:
         click.option(
             "--max",
             "max_bytes",
-            type=SIZE.or_word("none"),
+            type=SIZE.or_keyword("none"),
             metavar="SIZE",
             help="Quota for the total size of all files, such as 100GB. `none` removes it.",
         ),
@@ -61,21 +68,21 @@ def with_properties(subcommand: Callable[..., Any]) -> Callable[..., Any]:
         ),
         click.option(
             "--w",
-            type=COUNT.or_word("quorum", DEFAULT),
+            type=COUNT.or_keyword("quorum", DEFAULT),
             metavar="COUNT",
             help="Write quorum: the number of replicas that must acknowledge a write, `quorum` "
             "or `default`.",
         ),
         click.option(
             "--r",
-            type=COUNT.or_word("quorum", DEFAULT),
+            type=COUNT.or_keyword("quorum", DEFAULT),
             metavar="COUNT",
             help="Read quorum: the number of replicas that must respond to a read, `quorum` or "
             "`default`.",
         ),
         click.option(
             "--n",
-            type=COUNT.or_word(DEFAULT),
+            type=COUNT.or_keyword(DEFAULT),
             metavar="COUNT",
             help="Replication factor. `default` selects the cluster's setting.",
         ),
@@ -89,7 +96,7 @@ def with_versioning(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     for option in (
         click.option(
             "--keep-old",
-            type=RETENTION.or_word("always"),
+            type=RETENTION.or_keyword("always"),
             metavar="TIME",
             help="Retention period of old versions after they are replaced or deleted, such as "
             "30d. `always` keeps them.",
@@ -114,51 +121,51 @@ def command() -> None:
 @click.argument("name", type=STORED_PATH)
 @with_properties
 @with_versioning
-@codes.with_code
+@codes.with_code_options
 @with_cluster
-def make(session: Session, name: str, **properties: Any) -> None:
+def make_bucket(session: Session, name: str, **properties: Any) -> None:
     """Create a bucket."""
     client = session.client()
-    path = _path(name)
+    path = _bucket_path(name)
     # A PUT would change a bucket that exists.
-    if client.ask("GET", path, accept=(404,)).status != 404:
+    if client.request("GET", path, accept=(404,)).status != 404:
         raise Failure(
             f"Bucket {printable(name)} already exists. Use `dynamo bucket set` to change it."
         )
-    settings = _take_settings(properties)
-    code = codes.take_code(properties)
+    settings = _pop_settings(properties)
+    code = codes.pop_code_options(properties)
     if settings.get("versioning") == "on":
         properties["conflicts"] = properties["conflicts"] or "latest"
-    response = client.ask("PUT", path, body=_given(properties))
+    response = client.request("PUT", path, body=_properties_body(properties))
     if settings:
-        client.ask("PUT", f"{path}/settings", body=settings)
+        client.request("PUT", f"{path}/settings", body=settings)
     message = f"Bucket {printable(name)} created."
     if code:
         partial_outcome = (
             f"{message} Erasure coding is not enabled; use `dynamo bucket set` to enable it."
         )
-        message = _with_code(message, codes.set_code(client, path, code, partial_outcome))
-    session.print_or_say(response, message)
+        message = _append_code_summary(message, codes.set_code(client, path, code, partial_outcome))
+    session.report_result(response, message)
 
 
 @command.command("set")
 @click.argument("name", type=STORED_PATH)
 @with_properties
 @with_versioning
-@codes.with_code
+@codes.with_code_options
 @with_yes
 @with_cluster
-def change(session: Session, name: str, yes: bool, **properties: Any) -> None:
+def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> None:
     """Change bucket properties. Omitted properties keep their values."""
-    settings = _take_settings(properties)
-    code = codes.take_code(properties)
+    settings = _pop_settings(properties)
+    code = codes.pop_code_options(properties)
     client = session.client()
-    path = _path(name)
-    changes = _given(properties)
+    path = _bucket_path(name)
+    changes = _properties_body(properties)
     if not (changes or settings or code):
         raise click.UsageError("Specify what to change, such as --n 3.")
     # Older releases reset every property that a request omits.
-    bucket = client.ask("GET", path).json()
+    bucket = client.request("GET", path).json()
     old_properties = {key: bucket[key] for key in PROPERTIES if bucket.get(key) is not None}
     if settings.get("versioning") == "on" and (old_properties | changes)["conflicts"] != "latest":
         raise Failure(
@@ -173,49 +180,49 @@ def change(session: Session, name: str, yes: bool, **properties: Any) -> None:
             yes,
         )
     if changes:
-        response = client.ask("PUT", path, body=old_properties | changes)
+        response = client.request("PUT", path, body=old_properties | changes)
     if settings:
-        response = client.ask("PUT", f"{path}/settings", body=settings)
+        response = client.request("PUT", f"{path}/settings", body=settings)
     message = f"Bucket {printable(name)} updated."
     if code:
         partial_outcome = (
             "All settings except erasure coding were updated." if changes or settings else ""
         )
-        message = _with_code(
+        message = _append_code_summary(
             message, response := codes.set_code(client, path, code, partial_outcome)
         )
     elif "n" in changes:
         # The replication factor affects the fault tolerance of erasure-coded files.
-        code_response = client.ask("GET", f"{path}/code", accept=(403, 404))
+        code_response = client.request("GET", f"{path}/code", accept=(403, 404))
         if code_response.status == 200 and code_response.json()["code"] != "off":
-            message = _with_code(message, code_response)
-    session.print_or_say(response, message)
+            message = _append_code_summary(message, code_response)
+    session.report_result(response, message)
 
 
-def _with_code(message: str, code_response: NodeAnswer) -> str:
+def _append_code_summary(message: str, code_response: NodeAnswer) -> str:
     return "\n".join([message, *map(printable, codes.code_sentences(code_response.json()))])
 
 
 @command.command("show")
 @click.argument("name", type=STORED_PATH)
 @with_cluster
-def show(session: Session, name: str) -> None:
+def show_bucket(session: Session, name: str) -> None:
     """Show a bucket's properties, disk usage and fault tolerance."""
     client = session.client()
-    path = _path(name)
-    response = client.ask("GET", path)
+    path = _bucket_path(name)
+    response = client.request("GET", path)
     if session.as_json:
-        session.print_answer(response)
+        session.print_response(response)
         return
     bucket = response.json()
-    code_response = client.ask("GET", f"{path}/code", accept=(404,))
+    code_response = client.request("GET", f"{path}/code", accept=(404,))
     code = code_response.json() if code_response.status == 200 else None
     rows = [
-        ("files", _about(bucket, number(bucket.get("objects")))),
-        ("size", _about(bucket, size(bucket.get("bytes")))),
+        ("files", _mark_approximate(bucket, render_number(bucket.get("objects")))),
+        ("size", _mark_approximate(bucket, render_size(bucket.get("bytes")))),
         *((key, str(bucket.get(key) or DEFAULT)) for key in ("n", "r", "w", "conflicts", "quorum")),
         ("public", bucket.get("public") or "no"),
-        ("max", "none" if bucket.get("max_bytes") is None else size(bucket["max_bytes"])),
+        ("max", "none" if bucket.get("max_bytes") is None else render_size(bucket["max_bytes"])),
         *[("undeleted", "yes")] * bucket.get("undeleted", False),
         *(codes.code_facts(code) if code else ()),
     ]
@@ -224,7 +231,7 @@ def show(session: Session, name: str) -> None:
         print_text(" ".join(codes.code_sentences(code)))
 
 
-def _take_settings(options: dict[str, Any]) -> dict[str, Any]:
+def _pop_settings(options: dict[str, Any]) -> dict[str, Any]:
     """Pop the versioning options from `options`, and return them as bucket settings."""
     versioning = options.pop("versioning")
     retention_s = options.pop("keep_old")
@@ -243,38 +250,42 @@ def _take_settings(options: dict[str, Any]) -> dict[str, Any]:
 @click.option("--purge", is_flag=True, help="Free the data immediately. This cannot be undone.")
 @with_yes
 @with_cluster
-def remove(session: Session, name: str, purge: bool, yes: bool) -> None:
+def remove_bucket(session: Session, name: str, purge: bool, yes: bool) -> None:
     """Delete a bucket and all files in it.
 
     `dynamo bucket undelete` restores it during the grace period, which is one day by default.
     """
     client = session.client()
-    path = _path(name)
+    path = _bucket_path(name)
     name = name.removesuffix("/")
-    deleted_namesakes = deleted_buckets.ask_deleted(client, name) if purge else []
-    bucket_response = client.ask("GET", path, accept=(404,) if purge and deleted_namesakes else ())
+    deleted_namesakes = deleted_buckets.fetch_deleted(client, name) if purge else []
+    bucket_response = client.request(
+        "GET", path, accept=(404,) if purge and deleted_namesakes else ()
+    )
     if bucket_response.status == 404:
-        _purge(session, name, None, yes)
+        _purge_deleted(session, name, None, yes)
         return
     action = "Permanently delete" if purge else "Delete"
-    confirm(f"{action} bucket {printable(name)} and {_contents(bucket_response.json())}?", yes)
+    confirm(
+        f"{action} bucket {printable(name)} and {_describe_contents(bucket_response.json())}?", yes
+    )
     # Older releases always purge, and reject the parameter.
-    if purge and client.ask("GET", deleted_buckets.PATH, accept=(401, 403, 404)).status == 404:
+    if purge and client.request("GET", deleted_buckets.PATH, accept=(401, 403, 404)).status == 404:
         purge = False
     # The bucket existed a moment ago, so a 404 means that an earlier attempt deleted it.
-    response = client.ask("DELETE", path, {"purge": "true"} if purge else {}, accept=(404,))
+    response = client.request("DELETE", path, {"purge": "true"} if purge else {}, accept=(404,))
     if response.status != 404:
-        session.print_or_say(response, "")
+        session.report_result(response, "")
     retained_buckets = (
-        deleted_buckets.ask_deleted(client, name) if sys.stderr.isatty() and not purge else []
+        deleted_buckets.fetch_deleted(client, name) if sys.stderr.isatty() and not purge else []
     )
     if retained_buckets:
-        expiry = moment(retained_buckets[0]["expires"], session.timing.wall())
+        expiry = render_time(retained_buckets[0]["expires"], session.timing.wall())
         undo_command = f"dynamo bucket undelete {printable(shlex.quote(name))}"
         click.echo(f"The data is kept until {expiry}. `{undo_command}` restores it.", err=True)
 
 
-_with_id = click.option(
+_id_option = click.option(
     "--id",
     "which",
     type=COUNT,
@@ -285,7 +296,7 @@ _with_id = click.option(
 
 @command.command("undelete")
 @click.argument("name", type=STORED_PATH)
-@_with_id
+@_id_option
 @with_cluster
 def undelete(session: Session, name: str, which: int | None) -> None:
     """Restore a deleted bucket with its files and settings.
@@ -293,9 +304,9 @@ def undelete(session: Session, name: str, which: int | None) -> None:
     Without --id, this is the one that was deleted last.
     """
     client = session.client()
-    path = _path(name, deleted_buckets.PATH)
+    path = _bucket_path(name, deleted_buckets.PATH)
     headers = {"Idempotency-Key": secrets.token_hex(16)}
-    response = client.ask(
+    response = client.request(
         "POST", f"{path}/undelete", _id_query(which), headers=headers, accept=(409,)
     )
     if response.status == 409:
@@ -305,15 +316,17 @@ def undelete(session: Session, name: str, which: int | None) -> None:
             "`dynamo bucket ls --deleted`, and pass its --id."
         )
         raise Failure(printable(problem["detail"]) + advice * (problem["code"] == "bucket_exists"))
-    session.print_or_say(response, f"Bucket {printable(name)} is restored.")
-    if not session.as_json and (namesakes := deleted_buckets.ask_deleted(client, name.rstrip("/"))):
+    session.report_result(response, f"Bucket {printable(name)} is restored.")
+    if not session.as_json and (
+        namesakes := deleted_buckets.fetch_deleted(client, name.rstrip("/"))
+    ):
         click.echo("Other deleted buckets have the same name:")
         deleted_buckets.print_deleted(namesakes, session.timing.wall())
 
 
 @command.command("purge")
 @click.argument("name", type=STORED_PATH)
-@_with_id
+@_id_option
 @with_yes
 @with_cluster
 def purge_deleted(session: Session, name: str, which: int | None, yes: bool) -> None:
@@ -321,15 +334,15 @@ def purge_deleted(session: Session, name: str, which: int | None, yes: bool) -> 
 
     Without --id, all deleted buckets with this name are freed. An existing one is not affected.
     """
-    _purge(session, name, which, yes)
+    _purge_deleted(session, name, which, yes)
 
 
-def _purge(session: Session, name: str, bucket_id: int | None, yes: bool) -> None:
-    path = _path(name, deleted_buckets.PATH)
+def _purge_deleted(session: Session, name: str, bucket_id: int | None, yes: bool) -> None:
+    path = _bucket_path(name, deleted_buckets.PATH)
     subject = "all deleted buckets" if bucket_id is None else f"deleted bucket {bucket_id}"
     confirm(f"Permanently free the data of {subject} named {printable(name)}?", yes)
-    response = session.client().ask("POST", f"{path}/purge", _id_query(bucket_id), repeat=False)
-    session.print_or_say(response, "")
+    response = session.client().request("POST", f"{path}/purge", _id_query(bucket_id), repeat=False)
+    session.report_result(response, "")
 
 
 def _id_query(bucket_id: int | None) -> dict[str, str]:
@@ -339,23 +352,23 @@ def _id_query(bucket_id: int | None) -> dict[str, str]:
 @command.command("ls")
 @click.option("--deleted", is_flag=True, help="List the deleted buckets that can be restored.")
 @with_cluster
-def listed(session: Session, deleted: bool) -> None:
+def list_buckets(session: Session, deleted: bool) -> None:
     """List all buckets."""
     if not deleted:
         print_buckets(session)
         return
-    response = session.client().ask("GET", deleted_buckets.PATH)
+    response = session.client().request("GET", deleted_buckets.PATH)
     if session.as_json or not response.json()["buckets"]:
-        session.print_or_say(response, "No deleted buckets are retained.")
+        session.report_result(response, "No deleted buckets are retained.")
     else:
         deleted_buckets.print_deleted(response.json()["buckets"], session.timing.wall())
 
 
 def print_buckets(session: Session) -> None:
     client = session.client()
-    response = client.ask("GET", "/v1/buckets")
+    response = client.request("GET", "/v1/buckets")
     if session.as_json:
-        session.print_answer(response)
+        session.print_response(response)
         return
     buckets = response.json()["buckets"]
     if not buckets:
@@ -363,17 +376,17 @@ def print_buckets(session: Session) -> None:
         return
     is_exact = all(bucket.get("exact", True) for bucket in buckets)
     code_names = {
-        c["bucket"]: codes.code_name(c) for c in codes.ask_codes(client) if c["code"] != "off"
+        c["bucket"]: codes.format_code(c) for c in codes.fetch_codes(client) if c["code"] != "off"
     }
     rows = [
         (
             bucket["name"] + "/",
-            _about(bucket, number(bucket.get("objects"))),
-            _about(bucket, size(bucket.get("bytes"))),
+            _mark_approximate(bucket, render_number(bucket.get("objects"))),
+            _mark_approximate(bucket, render_size(bucket.get("bytes"))),
             str(bucket.get("n") or "default"),
             *[code_names.get(bucket["name"], "off")] * bool(code_names),
             bucket["conflicts"],
-            moment(bucket["created"], session.timing.wall())
+            render_time(bucket["created"], session.timing.wall())
             + (" (undeleted)" if bucket.get("undeleted") else ""),
         )
         for bucket in buckets
@@ -394,7 +407,7 @@ def print_buckets(session: Session) -> None:
         )
 
 
-def _contents(bucket: Any) -> str:
+def _describe_contents(bucket: Any) -> str:
     """Describe a bucket's contents for the delete confirmation."""
     count = bucket.get("objects")
     if count is None:
@@ -404,19 +417,19 @@ def _contents(bucket: Any) -> str:
     return f"{files}, with all old versions" if bucket.get("versions", 0) > count else files
 
 
-def _about(bucket: Any, cell: str) -> str:
+def _mark_approximate(bucket: Any, cell: str) -> str:
     """Prefix `cell` with "~" if the bucket's totals are approximate."""
     return cell if cell == MISSING or bucket.get("exact", True) else f"~{cell}"
 
 
-def _path(name: str, base: str = "/v1/buckets") -> str:
+def _bucket_path(name: str, base: str = "/v1/buckets") -> str:
     name = name.removesuffix("/")
     if not name or "/" in name:
         raise click.UsageError(f"{name!r} is not a valid bucket name. It must not contain a slash.")
-    return f"{base}/{quoted(name)}"
+    return f"{base}/{quote_segment(name)}"
 
 
-def _given(properties: dict[str, Any]) -> dict[str, Any]:
+def _properties_body(properties: dict[str, Any]) -> dict[str, Any]:
     """Return the properties that the user specified, as a request body."""
     specified = {name: value for name, value in properties.items() if value is not None}
     return {name: None if value in UNSET else value for name, value in specified.items()}

@@ -6,9 +6,9 @@ import sys
 
 import click
 
-from dynamo.cli.commands.cp import receive
+from dynamo.cli.commands.cp import download_to_sink
 from dynamo.client.local_target import StreamSink
-from dynamo.client.paths import STORED_PATH, read_file_path
+from dynamo.client.paths import STORED_PATH, parse_file_path
 from dynamo.client.session import Session, with_cluster
 
 
@@ -19,7 +19,7 @@ from dynamo.client.session import Session, with_cluster
 def command(session: Session, files: tuple[str, ...], version: str | None) -> None:
     """Print the contents of files."""
     client = session.client()
-    for path in [read_file_path(argument) for argument in files]:
+    for path in [parse_file_path(argument) for argument in files]:
         sink = StreamSink(sys.stdout.buffer)
-        receive(path, sink, client, version, lambda _: None)
+        download_to_sink(path, sink, client, version, lambda _: None)
         sink.finish()

@@ -11,20 +11,26 @@ from threading import Lock, Thread
 
 import click
 
-from dynamo.cli.copying.plan import CopyItem, CopyPlan, folder_refused, read_copy_path
+from dynamo.cli.copying.plan import CopyItem, CopyPlan, folder_error, parse_copy_path
 from dynamo.client.download import Download, FileReplaced
-from dynamo.client.failure import NOT_THERE, Failure
-from dynamo.client.local_target import Sink, StreamSink, TargetFolder
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
+from dynamo.client.local_target import DownloadSink, StreamSink, TargetFolder
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.paths import ANY_PATH, StoredPath, has_files
 from dynamo.client.session import Session, confirm_or_warn, with_cluster, with_yes
-from dynamo.client.terminal import Bar
-from dynamo.client.threads import work_on
-from dynamo.client.upload import RESTARTS_MAX, Count, relay, upload, upload_stream
+from dynamo.client.terminal import ProgressBar
+from dynamo.client.threads import run_in_threads
+from dynamo.client.upload import (
+    RESTARTS_MAX,
+    ProgressCallback,
+    copy_within_store,
+    upload_path,
+    upload_stream,
+)
 from dynamo.runtime.paths import exists
-from dynamo.text.phrases import format_count, names, printable, size
+from dynamo.text.phrases import format_count, printable, render_names, render_size
 
-FILES_AT_ONCE = 4
+CONCURRENT_FILES = 4
 FAILURES_MAX = 100
 """The copy is aborted after this many failed transfers."""
 
@@ -62,17 +68,21 @@ def command(
     except Failure as failure:
         if failure.code == "no_such_file" and _is_stored_folder(session, sources[0]):
             # Without a trailing slash, the plan treated the folder as a file.
-            raise folder_refused(sources[0]) from None
-        local_path = next((source for source in sources if _looks_stored(source)), None)
+            raise folder_error(sources[0]) from None
+        local_path = next((source for source in sources if _is_ambiguous_path(source)), None)
         noun = "file"
         folder = os.path.dirname(target)
-        if local_path is None and failure.code == "no_such_bucket" and _looks_stored(f"{folder}/"):
+        if (
+            local_path is None
+            and failure.code == "no_such_bucket"
+            and _is_ambiguous_path(f"{folder}/")
+        ):
             noun = "folder"
             local_path = folder
-        if failure.exit_code != NOT_THERE or local_path is None:
+        if failure.exit_code != EXIT_NOT_FOUND or local_path is None:
             raise
         advice = f"The {noun} on this machine is ./{printable(local_path)}."
-        raise Failure(f"{failure.message} {advice}", NOT_THERE, failure.code) from None
+        raise Failure(f"{failure.message} {advice}", EXIT_NOT_FOUND, failure.code) from None
 
 
 def _copy_all(
@@ -86,42 +96,47 @@ def _copy_all(
     client = session.client()
     plan = CopyPlan(
         client,
-        [read_copy_path(source) for source in sources],
-        read_copy_path(target),
-        deep=recursive,
+        [parse_copy_path(source) for source in sources],
+        parse_copy_path(target),
+        recursive=recursive,
     )
     _confirm_siblings(plan, yes)
-    stream = _stream(plan, target)
+    stream = _open_stream_sink(plan, target)
     is_bar_hidden = target == "-" and sys.stdout.isatty()
     folder = TargetFolder(plan.folder) if plan.folder and stream is None else None
-    with folder or nullcontext(), Bar(session.timing, in_bytes=True, hidden=is_bar_hidden) as bar:
-        job = _Copy(session, plan, bar, folder, stream, version)
-        if bar.visible:
-            Thread(target=job.count_all, daemon=True).start()
-        work_on(plan.items(), job.begin_thread, 1 if plan.is_single else FILES_AT_ONCE)
-    job.conclude()
+    with (
+        folder or nullcontext(),
+        ProgressBar(session.timing, in_bytes=True, hidden=is_bar_hidden) as bar,
+    ):
+        job = _CopyJob(session, plan, bar, folder, stream, version)
+        if bar.is_visible:
+            Thread(target=job.measure_total, daemon=True).start()
+        run_in_threads(plan.items(), job.make_worker, 1 if plan.is_single else CONCURRENT_FILES)
+    job.print_summary()
 
 
 def _confirm_siblings(plan: CopyPlan, yes: bool) -> None:
     try:
         if conflicted_paths := [*map(str, plan.targets_with_siblings())]:
-            confirm_or_warn(f"This overwrites all siblings of {names(conflicted_paths)}.", yes)
+            confirm_or_warn(
+                f"This overwrites all siblings of {render_names(conflicted_paths)}.", yes
+            )
     except Failure as failure:
         if failure.code != "quorum_not_met":
             raise
         confirm_or_warn(f"The target cannot be checked for siblings. {failure.message}", yes)
 
 
-class _Copy:
+class _CopyJob:
     """The state of one `dynamo cp` run, shared by its worker threads."""
 
     def __init__(
         self,
         session: Session,
         plan: CopyPlan,
-        bar: Bar,
+        bar: ProgressBar,
         folder: TargetFolder | None,
-        stream: Sink | None,
+        stream: DownloadSink | None,
         version: str | None,
     ) -> None:
         self._session = session
@@ -131,18 +146,18 @@ class _Copy:
         self._stream = stream
         self._version = version
         self._lock = Lock()
-        self._done = self._failed = self._refused = self._bytes = 0
+        self._copied_files = self._failed_files = self._failed_transfers = self._copied_bytes = 0
 
-    def begin_thread(self) -> Callable[[CopyItem], None]:
+    def make_worker(self) -> Callable[[CopyItem], None]:
         """Return the function that copies one file."""
         clients = self._session.client(), self._session.client()
 
         def copy_item(item: CopyItem) -> None:
-            self._copy(item, *clients)
+            self._copy_item(item, *clients)
 
         return copy_item
 
-    def count_all(self) -> None:
+    def measure_total(self) -> None:
         """Compute the total size for the progress bar."""
         try:
             total_bytes = sum(item.size or 0 for item in self._plan.items(self._session.client()))
@@ -150,24 +165,25 @@ class _Copy:
             return
         self._bar.show(total=total_bytes or None)
 
-    def conclude(self) -> None:
+    def print_summary(self) -> None:
         """Print the summary. Raise `Failure` if any file failed."""
-        summary = f"{format_count(self._done, 'file')}, {size(self._bytes)}"
-        if self._failed:
+        summary = f"{format_count(self._copied_files, 'file')}, {render_size(self._copied_bytes)}"
+        if self._failed_files:
             raise Failure(
-                f"{format_count(self._failed, 'file')} could not be copied. Copied: {summary}."
+                f"{format_count(self._failed_files, 'file')} could not be copied. Copied: "
+                f"{summary}."
             )
         if not self._plan.is_single:
             click.echo(f"Copied: {summary}.", err=True)
 
-    def _copy(self, item: CopyItem, client: NodeClient, upload_client: NodeClient) -> None:
+    def _copy_item(self, item: CopyItem, client: NodeClient, upload_client: NodeClient) -> None:
         reported_bytes = 0
 
         def on_progress(copied_bytes: int) -> None:
             nonlocal reported_bytes
             with self._lock:
-                self._bytes += copied_bytes - reported_bytes
-                self._bar.show(printable(str(item.source))[-40:], done=self._bytes)
+                self._copied_bytes += copied_bytes - reported_bytes
+                self._bar.show(printable(str(item.source))[-40:], done=self._copied_bytes)
             reported_bytes = copied_bytes
 
         try:
@@ -179,53 +195,63 @@ class _Copy:
                 raise
             on_progress(0)
             with self._lock:
-                self._failed += 1
-                self._refused += not item.fault
+                self._failed_files += 1
+                self._failed_transfers += not item.fault
             click.echo(f"{printable(str(item.source))}: {failure.message}", err=True)
-            if self._refused >= FAILURES_MAX:
+            if self._failed_transfers >= FAILURES_MAX:
                 raise Failure(
                     f"{FAILURES_MAX} files could not be copied. The remaining files were skipped."
                 ) from None
             return
         with self._lock:
-            self._done += 1
+            self._copied_files += 1
         if response is not None and self._session.as_json:
-            self._session.print_answer(response)
+            self._session.print_response(response)
 
     def _transfer(
-        self, item: CopyItem, client: NodeClient, upload_client: NodeClient, on_progress: Count
+        self,
+        item: CopyItem,
+        client: NodeClient,
+        upload_client: NodeClient,
+        on_progress: ProgressCallback,
     ) -> NodeAnswer | None:
         source = item.source
         target = item.target
         if isinstance(source, StoredPath):
             if isinstance(target, StoredPath):
-                return relay(client, upload_client, (source, target), self._version, on_progress)
+                return copy_within_store(
+                    client, upload_client, (source, target), self._version, on_progress
+                )
             self._download(source, target, client, on_progress)
             return None
         assert isinstance(target, StoredPath), "one of the two is in the store"
         if source == "-":
             return upload_stream(client, sys.stdin.buffer, target, on_progress)
-        return upload(client, source, target, on_progress)
+        return upload_path(client, source, target, on_progress)
 
     def _download(
-        self, source: StoredPath, name: str, client: NodeClient, on_progress: Count
+        self, source: StoredPath, name: str, client: NodeClient, on_progress: ProgressCallback
     ) -> None:
         if self._stream is not None:
-            receive(source, self._stream, client, self._version, on_progress)
+            download_to_sink(source, self._stream, client, self._version, on_progress)
             self._stream.finish()
             return
         assert self._folder is not None, "a file needs a folder"
-        draft = self._folder.begin(name)
+        draft = self._folder.begin_file(name)
         is_complete = False
         try:
-            receive(source, draft, client, self._version, on_progress)
+            download_to_sink(source, draft, client, self._version, on_progress)
             is_complete = True
         finally:
-            self._folder.end(draft, complete=is_complete)
+            self._folder.end_file(draft, complete=is_complete)
 
 
-def receive(
-    source: StoredPath, sink: Sink, client: NodeClient, version: str | None, on_progress: Count
+def download_to_sink(
+    source: StoredPath,
+    sink: DownloadSink,
+    client: NodeClient,
+    version: str | None,
+    on_progress: ProgressCallback,
 ) -> None:
     """Download a file into `sink`, restarting if the file is overwritten meanwhile."""
     for _ in range(RESTARTS_MAX):
@@ -242,16 +268,16 @@ def receive(
 
 
 def _is_stored_folder(session: Session, argument: str) -> bool:
-    path = read_copy_path(argument)
+    path = parse_copy_path(argument)
     return isinstance(path, StoredPath) and has_files(session.client(), path.as_folder())
 
 
-def _looks_stored(argument: str) -> bool:
+def _is_ambiguous_path(argument: str) -> bool:
     """Return True if `argument` parses as BUCKET/KEY but also exists as a local path."""
-    return isinstance(read_copy_path(argument), StoredPath) and exists(argument, if_unknown=False)
+    return isinstance(parse_copy_path(argument), StoredPath) and exists(argument, if_unknown=False)
 
 
-def _stream(plan: CopyPlan, target: str) -> Sink | None:
+def _open_stream_sink(plan: CopyPlan, target: str) -> DownloadSink | None:
     """Return a sink if the target is not a regular file, such as standard output or a pipe."""
     if target == "-":
         return StreamSink(sys.stdout.buffer)

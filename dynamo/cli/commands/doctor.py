@@ -9,14 +9,14 @@ from typing import Any
 import click
 
 from dynamo.cli.health import diagnose, exit_status, format_command, no_problems_route_message
-from dynamo.cli.host_checks import Finding, check_clock, check_configuration
+from dynamo.cli.host_checks import CheckResult, check_clock, check_configuration
 from dynamo.cli.rollback import check_rollback
 from dynamo.cli.setup.unit import DEFAULT_CONF
-from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import STYLES, print_text
 from dynamo.runtime.paths import exists
-from dynamo.text.phrases import moment, printable
+from dynamo.text.phrases import printable, render_time
 
 
 @click.command()
@@ -37,16 +37,16 @@ def command(session: Session, conf: str | None) -> None:
     client = session.client()
     severities = list[Mapping[str, Any]]()
     if session.as_json:
-        response = client.ask("GET", "/v1/problems", accept=(404,))
+        response = client.request("GET", "/v1/problems", accept=(404,))
         if response.status == 404:
-            node = printable(client.cluster().json()["node"])
-            raise Failure(f"{no_problems_route_message(node)} Leave out --json.", NOT_THERE)
-        session.print_answer(response)
+            node = printable(client.fetch_cluster().json()["node"])
+            raise Failure(f"{no_problems_route_message(node)} Leave out --json.", EXIT_NOT_FOUND)
+        session.print_response(response)
         click.get_current_context().exit(exit_status(response.json()["problems"]))
     findings = []
     status = 0
     try:
-        response = client.cluster()
+        response = client.fetch_cluster()
         cluster = response.json()
         node_time = parsedate_to_datetime(response.headers["Date"]).timestamp()
         findings.append(check_clock(cluster["node"], session.timing.wall() - node_time))
@@ -83,24 +83,24 @@ def _print_problem(session: Session, problem: Mapping[str, Any], ring_commands: 
     """Print a problem. `ring_commands` collects those that were printed: each is run only once."""
     _print_line(problem["severity"], problem["says"])
     if problem["means"]:
-        print_text(problem["means"], start="      ")
+        print_text(problem["means"], prefix="      ")
     if problem.get("since"):
-        click.echo(f"      Since {moment(problem['since'], session.timing.wall())}.")
+        click.echo(f"      Since {render_time(problem['since'], session.timing.wall())}.")
     for remedy in problem["do"]:
         if remedy["command"] in ring_commands:
             continue
         if remedy["command"].startswith("dynamo ring "):
             ring_commands.add(remedy["command"])
-        print_text(remedy["text"], start="      - ")
+        print_text(remedy["text"], prefix="      - ")
         if remedy["command"]:
             click.echo(f"          {format_command(session, remedy['command'])}")
 
 
-def _print_finding(finding: Finding) -> None:
-    _print_line(finding.severity, finding.says)
+def _print_finding(finding: CheckResult) -> None:
+    _print_line(finding.severity, finding.message)
     if finding.advice:
-        print_text(finding.advice, start="      - ")
+        print_text(finding.advice, prefix="      - ")
 
 
 def _print_line(severity: str, message: str) -> None:
-    print_text(message, start=f"{severity:4}  ", colour=STYLES.get(severity))
+    print_text(message, prefix=f"{severity:4}  ", colour=STYLES.get(severity))

@@ -6,16 +6,16 @@ import sys
 
 import click
 
-from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.login import (
     Login,
+    back_up_login,
     check_credential,
     login_file,
     read_ca,
+    read_env_credential,
     read_login,
-    read_piped,
-    read_variable,
-    set_login_aside,
+    read_piped_line,
     store_login,
 )
 from dynamo.client.node_client import NodeClient
@@ -53,16 +53,16 @@ def command(ctx: click.Context, url: str | None, ca: str | None, forget: bool) -
     authority = read_ca(ca) if ca else stored_login.ca
     new_login = Login(
         node,
-        read_variable("DYNAMO_KEY"),
-        read_variable("DYNAMO_ADMIN_TOKEN"),
+        read_env_credential("DYNAMO_KEY"),
+        read_env_credential("DYNAMO_ADMIN_TOKEN"),
         authority,
     )
     if not new_login.has_credentials:
-        secret = check_credential(_ask(), "The input")
+        secret = check_credential(_prompt_for_credential(), "The input")
         is_key = "." in secret and _is_key(session, new_login._replace(key=secret))
         new_login = new_login._replace(**{"key" if is_key else "admin_token": secret})
-    _check(session, new_login)
-    new_login = new_login._replace(key=_mark_dots(session, new_login))
+    _verify_credentials(session, new_login)
+    new_login = new_login._replace(key=_escape_key_id(session, new_login))
     login = Login(
         node,
         new_login.key or stored_login.key,
@@ -71,22 +71,22 @@ def command(ctx: click.Context, url: str | None, ca: str | None, forget: bool) -
     )
     if {previous_login.key, previous_login.admin_token} - {"", login.key, login.admin_token}:
         click.echo(
-            f"The previous login for {previous_login.node} is now in {set_login_aside()}.", err=True
+            f"The previous login for {previous_login.node} is now in {back_up_login()}.", err=True
         )
     store_login(login)
     click.echo(f"Stored in {login_file()}. Commands now connect to {node}.", err=True)
 
 
-def _ask() -> str:
+def _prompt_for_credential() -> str:
     """Prompt for a key or token, or read it from a pipe."""
     if sys.stdin.isatty():
         secret: str = click.prompt(
             "Access key (ID.SECRET) or admin token", hide_input=True, err=True
         )
         return secret
-    line = read_piped()
+    line = read_piped_line()
     if not line:
-        raise Failure("The standard input has no key. Pipe one in, or set DYNAMO_KEY.", WRONG_USE)
+        raise Failure("The standard input has no key. Pipe one in, or set DYNAMO_KEY.", EXIT_USAGE)
     return line
 
 
@@ -95,22 +95,22 @@ def _is_key(session: Session, login: Login) -> bool:
     if login.key.startswith("DK"):
         return True
     client = NodeClient(NodeList(login.node, None), session.timing, login)
-    response = client.ask("GET", "/v1/access", accept=(404,))
+    response = client.request("GET", "/v1/access", accept=(404,))
     return response.status == 404 or response.json()["client"] != "admin"
 
 
-def _mark_dots(session: Session, login: Login) -> str:
+def _escape_key_id(session: Session, login: Login) -> str:
     """Escape dots in the key id as %2E. Only the node knows where the id ends."""
     if login.key.count(".") < 2:
         return login.key
     client = NodeClient(NodeList(login.node, None), session.timing, login._replace(admin_token=""))
-    key = client.ask("GET", "/v1/access").json()["key"]
+    key = client.request("GET", "/v1/access").json()["key"]
     if key is None or not login.key.startswith(f"{key['id']}."):
         return login.key
     return join_key(key["id"], login.key[len(key["id"]) + 1 :])
 
 
-def _check(session: Session, login: Login) -> None:
+def _verify_credentials(session: Session, login: Login) -> None:
     """Raise `Failure` if the node does not accept one of the credentials."""
     for path, single_login in (
         ("/v1/buckets", login._replace(admin_token="")),
@@ -120,4 +120,4 @@ def _check(session: Session, login: Login) -> None:
             continue
         if not single_login.credentials(login.node, path):
             raise Failure(f"The secret would be sent unencrypted to {login.node}. Use https.")
-        NodeClient(NodeList(login.node, None), session.timing, single_login).ask("GET", path)
+        NodeClient(NodeList(login.node, None), session.timing, single_login).request("GET", path)

@@ -12,12 +12,12 @@ from dynamo.client.paths import (
     STORED_PATH,
     StoredPath,
     find_file,
-    not_there,
-    pages,
-    read_path,
+    list_pages,
+    not_found_error,
+    parse_path,
 )
 from dynamo.client.session import Session, with_cluster
-from dynamo.text.phrases import format_count, moment, printable, size
+from dynamo.text.phrases import format_count, printable, render_size, render_time
 
 
 @click.command()
@@ -32,7 +32,7 @@ def command(session: Session, place: str | None, deep: bool) -> None:
     if place is None or place == SCHEME:
         print_buckets(session)
         return
-    path = read_path(place)
+    path = parse_path(place)
     client = session.client()
     has_matches = False
     if not path.is_folder:
@@ -41,19 +41,19 @@ def command(session: Session, place: str | None, deep: bool) -> None:
             has_matches = True
             _print_page(session, file_listing, path)
     folder = path.as_folder()
-    for response in pages(client, folder, deep=deep):
+    for response in list_pages(client, folder, recursive=deep):
         page = response.json()
         has_entries = bool(page["objects"] or page["prefixes"])
         if has_entries or (session.as_json and not has_matches and not page.get("next")):
             has_matches = has_matches or has_entries
             _print_page(session, response, folder)
     if not has_matches and folder.key:
-        raise not_there(path)
+        raise not_found_error(path)
 
 
 def _print_page(session: Session, response: Any, folder: StoredPath) -> None:
     if session.as_json:
-        session.print_answer(response)
+        session.print_response(response)
         return
     now = session.timing.wall()
     page = response.json()
@@ -66,7 +66,7 @@ def _print_page(session: Session, response: Any, folder: StoredPath) -> None:
             if entry is None
             else "  cannot be read now"
             if entry.get("unreadable")
-            else f"{size(entry['size']):>8}  {moment(entry['modified'], now, with_seconds=True):19}"
+            else f"{render_size(entry['size']):>8}  {render_time(entry['modified'], now, with_seconds=True):19}"
         )
         sibling_count = entry and entry.get("versions")
         note = (

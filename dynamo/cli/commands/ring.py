@@ -7,14 +7,14 @@ from typing import Any
 
 import click
 
-from dynamo.cli.health import change_text, processes_of
+from dynamo.cli.health import describe_change, processes_of
 from dynamo.client.completion import complete_member
-from dynamo.client.failure import NOT_THERE, TRY_LATER, WARN, WRONG_USE, Failure
+from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_TEMPFAIL, EXIT_USAGE, EXIT_WARNING, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes
-from dynamo.client.terminal import Bar
-from dynamo.features.erasure_coding.cli_output import ask_codes, unfinished_fragments
-from dynamo.text.phrases import format_count, names, printable, size, span
+from dynamo.client.terminal import ProgressBar
+from dynamo.features.erasure_coding.cli_output import describe_pending_fragments, fetch_codes
+from dynamo.text.phrases import format_count, printable, render_duration, render_names, render_size
 from dynamo.text.quantities import read_number
 
 Json = Mapping[str, Any]
@@ -24,19 +24,19 @@ STUCK_POLLS = 20
 """Consecutive polls with a missing member before the command stops waiting for a ring change. This
 leaves time for a restart."""
 
-_force = click.option(
+_force_option = click.option(
     "--force",
     is_flag=True,
     help="Proceed even with fewer nodes than replicas, or too little free space.",
 )
-_member = click.argument("name", shell_complete=complete_member)
+_member_argument = click.argument("name", shell_complete=complete_member)
 
 
 @click.group()
 def command() -> None:
     """Plan rebalancing, and decommission, remove or replace nodes.
 
-    To add a node, start it with the address of any member in `cluster.seeds`.
+    To add a node, start it with the address of any member in `fetch_cluster.seeds`.
     """
 
 
@@ -57,7 +57,7 @@ def command() -> None:
 @click.option("--weight", metavar="[NAME:]WEIGHT", help="A node's relative share of the data.")
 @click.option("--zone", metavar="[NAME:]ZONE", help="The zone of a node.")
 @with_cluster
-def plan(session: Session, **change: str | None) -> None:
+def plan_change(session: Session, **change: str | None) -> None:
     """Estimate how much data a ring change would move, and for how long.
 
     This is a dry run. Specify one change. With --join, --zone and --weight describe the new node.
@@ -77,38 +77,40 @@ def plan(session: Session, **change: str | None) -> None:
             query["weight"] = f"{name}{colon}{read_number(weight):.6f}".rstrip("0").rstrip(".")
         except ValueError as error:
             raise click.BadParameter(f"{weight!r} {error}.", param_hint="'--weight'") from None
-    response = session.client().ask("GET", "/v1/ring/plan", query)
+    response = session.client().request("GET", "/v1/ring/plan", query)
     if session.as_json:
-        session.print_answer(response)
+        session.print_response(response)
         return
     action = next(name for name in ("join", "leave", "remove", "weight", "zone") if name in query)
     hosts = query[action].split(",") if action == "remove" else [query[action]]
-    click.echo(_plan_text(action, hosts, response.json()))
+    click.echo(_describe_plan(action, hosts, response.json()))
     if refusal := response.json().get("missing_votes") or response.json()["why_not"]:
         click.echo(f"This change would currently be rejected: {_with_cli_flags(refusal)}")
 
 
 @command.command("leave")
-@_member
-@_force
+@_member_argument
+@_force_option
 @with_yes
 @with_cluster
-def leave(session: Session, name: str, force: bool, yes: bool) -> None:
+def leave_ring(session: Session, name: str, force: bool, yes: bool) -> None:
     """Decommission a running node. It transfers its data, leaves the ring and stops."""
     client = session.client()
     member = find_member(client, name)
     _confirm_plan(client, "leave", [name], force, yes)
     member_client = session.client_of(member["api"])
-    response = member_client.ask("POST", "/v1/cluster/leave", body={"force": force}, repeat=False)
+    response = member_client.request(
+        "POST", "/v1/cluster/leave", body={"force": force}, repeat=False
+    )
     if session.as_json:
-        session.print_answer(response)
+        session.print_response(response)
         return
-    _follow(session, [name], f"`dynamo ring cancel {printable(name)}` stops it.")
+    _follow_departure(session, [name], f"`dynamo ring cancel {printable(name)}` stops it.")
 
 
 @command.command("remove")
 @click.argument("hosts", metavar="NAME...", nargs=-1, required=True, shell_complete=complete_member)
-@_force
+@_force_option
 @click.option(
     "--accept-loss",
     is_flag=True,
@@ -116,46 +118,48 @@ def leave(session: Session, name: str, force: bool, yes: bool) -> None:
 )
 @with_yes
 @with_cluster
-def remove(
+def remove_nodes(
     session: Session, hosts: Sequence[str], force: bool, accept_loss: bool, yes: bool
 ) -> None:
     """Remove permanently failed nodes. Their data is re-replicated to other nodes."""
     client = session.client()
     hosts = list(dict.fromkeys(hosts))
-    evicted = client.cluster().json().get("evicted", ())
+    evicted = client.fetch_cluster().json().get("evicted", ())
     for host in hosts:
         if host not in evicted:
             find_member(client, host)
     if evicted_hosts := [host for host in hosts if host in evicted]:
         warn(
-            f"{names(evicted_hosts)} cannot rejoin afterwards, even with a write that no other "
-            "node has."
+            f"{render_names(evicted_hosts)} cannot rejoin afterwards, even with a write that "
+            "no other node has."
         )
     plan = _confirm_plan(client, "remove", hosts, force, yes, accept_loss=accept_loss)
     body: dict[str, object] = {"name": hosts[0]} if len(hosts) == 1 else {"names": hosts}
     body["force"] = force
     if accept_loss and "loss" in plan:  # Older releases reject the field.
         body["accept_loss"] = True
-    response = client.ask("POST", "/v1/cluster/remove", body=body, repeat=False)
+    response = client.request("POST", "/v1/cluster/remove", body=body, repeat=False)
     if session.as_json:
-        session.print_answer(response)
+        session.print_response(response)
         return
-    _follow(session, hosts, "`dynamo wait` shows when it is done.")
+    _follow_departure(session, hosts, "`dynamo wait` shows when it is done.")
 
 
 @command.command("cancel")
-@_member
+@_member_argument
 @with_cluster
-def cancel(session: Session, name: str) -> None:
+def cancel_leave(session: Session, name: str) -> None:
     """Cancel the decommissioning of a node."""
     member = find_member(session.client(), name)
     member_client = session.client_of(member["api"])
-    response = member_client.ask("POST", "/v1/cluster/leave", body={"cancel": True}, repeat=False)
-    session.print_or_say(response, f"{printable(name)} stays in the ring.")
+    response = member_client.request(
+        "POST", "/v1/cluster/leave", body={"cancel": True}, repeat=False
+    )
+    session.report_result(response, f"{printable(name)} stays in the ring.")
 
 
 def find_member(client: NodeClient, name: str) -> Json:
-    members: list[Json] = client.cluster().json()["members"]
+    members: list[Json] = client.fetch_cluster().json()["members"]
     for member in members:
         if member["name"] == name:
             return member
@@ -165,10 +169,12 @@ def find_member(client: NodeClient, name: str) -> Json:
                 f"{printable(name)} is a process of {host}, and only a whole node can be named "
                 f"here. For fewer processes, lower node.processes on {host} and restart it. For "
                 "fewer disks, use `dynamo disk remove`.",
-                WRONG_USE,
+                EXIT_USAGE,
             )
-    member_names = names([member["name"] for member in members])
-    raise Failure(f"There is no node {printable(name)}. The members are {member_names}.", NOT_THERE)
+    member_names = render_names([member["name"] for member in members])
+    raise Failure(
+        f"There is no node {printable(name)}. The members are {member_names}.", EXIT_NOT_FOUND
+    )
 
 
 def _confirm_plan(
@@ -183,10 +189,10 @@ def _confirm_plan(
     """Print the plan of a ring change, ask for confirmation, and return the plan."""
     plan = _fetch_plan(client, action, hosts)
     if plan.get("missing_votes"):
-        raise Failure(printable(plan["missing_votes"]), TRY_LATER)
+        raise Failure(printable(plan["missing_votes"]), EXIT_TEMPFAIL)
     if plan["why_not"] and not force:
         raise Failure(_with_cli_flags(plan["why_not"]))
-    click.echo(_plan_text(action, hosts, plan), err=True)
+    click.echo(_describe_plan(action, hosts, plan), err=True)
     if action == "leave" and not (force or plan.get("fragments_fit", True)):
         raise Failure(
             "The erasure-coded files would not fit. Add a node or a disk first, or use --force."
@@ -196,17 +202,17 @@ def _confirm_plan(
             ("was", "it", "its") if len(hosts) == 1 else ("were", "them", "their")
         )
         raise Failure(
-            f"{names(hosts)} {verb} not removed. Try to start {pronoun} again first. Only if "
-            f"{possessive} disks are permanently lost, use --accept-loss."
+            f"{render_names(hosts)} {verb} not removed. Try to start {pronoun} again first. "
+            f"Only if {possessive} disks are permanently lost, use --accept-loss."
         )
-    confirm(f"{action.capitalize()} {names(hosts)}?", yes)
+    confirm(f"{action.capitalize()} {render_names(hosts)}?", yes)
     return plan
 
 
 def _fetch_plan(client: NodeClient, action: str, hosts: Sequence[str]) -> Json:
     host_list = ",".join(hosts)
     try:
-        plan: Json = client.ask("GET", "/v1/ring/plan", {action: host_list}).json()
+        plan: Json = client.request("GET", "/v1/ring/plan", {action: host_list}).json()
     except Failure as failure:
         if len(hosts) > 1 and failure.code == "no_such_member" and host_list in failure.message:
             raise Failure(
@@ -217,11 +223,14 @@ def _fetch_plan(client: NodeClient, action: str, hosts: Sequence[str]) -> Json:
     return plan
 
 
-def _plan_text(action: str, hosts: Sequence[str], plan: Json) -> str:
-    name = names(hosts)
+def _describe_plan(action: str, hosts: Sequence[str], plan: Json) -> str:
+    name = render_names(hosts)
     notes = map(printable, [*plan.get("notes", ()), *plan_warnings(plan, len(hosts))])
     return "\n".join(
-        [f"{_moves_text(action, name, plan)} {_copies_text(action, name, plan)}", *notes]
+        [
+            f"{_describe_moves(action, name, plan)} {_describe_redundancy(action, name, plan)}",
+            *notes,
+        ]
     )
 
 
@@ -233,13 +242,13 @@ def plan_warnings(plan: Json, host_count: int = 1) -> list[str]:
     return [*plan.get("warnings", ()), *loss]
 
 
-def _moves_text(action: str, name: str, plan: Json) -> str:
-    moved_size = size(plan["bytes"])
-    duration = span(max(plan["seconds"], 1))
+def _describe_moves(action: str, name: str, plan: Json) -> str:
+    moved_size = render_size(plan["bytes"])
+    duration = render_duration(max(plan["seconds"], 1))
     sources = {move["from"] for move in plan["moves"]} - {None}
     targets = sorted({move["to"] for move in plan["moves"]})
     if plan.get("fragment_bytes"):
-        fragment_size = size(plan["fragment_bytes"])
+        fragment_size = render_size(plan["fragment_bytes"])
         return f"{moved_size} will move in about {duration}, {fragment_size} of them as fragments."
     if not targets:
         return "No data has to move."
@@ -248,11 +257,11 @@ def _moves_text(action: str, name: str, plan: Json) -> str:
         return f"{printable(name)} receives {moved_size} from {nodes} in about {duration}."
     if action in ("leave", "remove"):
         verb = "takes" if len(targets) == 1 else "take"
-        return f"{names(targets)} {verb} over {moved_size} in about {duration}."
+        return f"{render_names(targets)} {verb} over {moved_size} in about {duration}."
     return f"{moved_size} will move in about {duration}."
 
 
-def _copies_text(action: str, name: str, plan: Json) -> str:
+def _describe_redundancy(action: str, name: str, plan: Json) -> str:
     if not plan["lowest_copies"]:
         loss_warning = (
             f" Data stored only on {printable(name)} will be lost." if action == "remove" else ""
@@ -269,16 +278,16 @@ def _with_cli_flags(message: str) -> str:
     return printable(message.replace('send {"force": true}', "use --force"))
 
 
-def _follow(session: Session, hosts: Sequence[str], advice: str) -> None:
+def _follow_departure(session: Session, hosts: Sequence[str], advice: str) -> None:
     """Show progress until these nodes have left the ring. Raise `Failure` if that is blocked."""
-    subject = f"{names(hosts)} {'has' if len(hosts) == 1 else 'have'}"
+    subject = f"{render_names(hosts)} {'has' if len(hosts) == 1 else 'have'}"
     client = session.client()
     partitions_total = 0
     stuck_polls = 0
     try:
-        with Bar(session.timing) as bar:
+        with ProgressBar(session.timing) as bar:
             while True:
-                change = client.cluster().json().get("change")
+                change = client.fetch_cluster().json().get("change")
                 if change is None or set(hosts).isdisjoint(change["leaving"]):
                     break
                 stuck_polls = stuck_polls + 1 if change.get("missing") else 0
@@ -287,7 +296,7 @@ def _follow(session: Session, hosts: Sequence[str], advice: str) -> None:
                     raise Failure(
                         f"{subject} not left the ring yet. The change is blocked and "
                         f"will resume automatically.\n{reasons}",
-                        WARN,
+                        EXIT_WARNING,
                     )
                 remaining = change["partitions_left"]
                 partitions_total = max(partitions_total, remaining)
@@ -295,11 +304,13 @@ def _follow(session: Session, hosts: Sequence[str], advice: str) -> None:
                 if not remaining and change.get("records_left"):
                     completed = change["records_verified"]
                     remaining = change["records_left"]
-                bar.show(change_text(change), done=completed, total=completed + remaining or None)
+                bar.show(
+                    describe_change(change), done=completed, total=completed + remaining or None
+                )
                 session.timing.sleep(POLL_S)
     except KeyboardInterrupt:
         click.echo(f"The change continues in the background. {advice}", err=True)
         raise
     click.echo(f"{subject} left the ring.", err=True)
-    if fragments := unfinished_fragments(ask_codes(client), with_reason=False):
+    if fragments := describe_pending_fragments(fetch_codes(client), with_reason=False):
         click.echo(f"{printable(fragments)} `dynamo wait` returns when that is done.", err=True)

@@ -14,7 +14,7 @@ from dynamo.client.completion import complete_member
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.session import Session, with_cluster
-from dynamo.text.phrases import names, printable, size
+from dynamo.text.phrases import printable, render_names, render_size
 
 SEEDS_MAX = 3
 LINE_CHARS = 98
@@ -26,15 +26,15 @@ LINE_CHARS = 98
 def replace(session: Session, name: str) -> None:
     """Print the steps to replace a permanently failed node."""
     client = session.client()
-    response = client.cluster()
+    response = client.fetch_cluster()
     member = find_member(client, name)
     cluster = response.json()
     if session.as_json:
-        session.print_answer(response)
+        session.print_response(response)
         return
     if member["liveness"] in ("alive", "suspect"):
         raise Failure(f"{printable(name)} is up. Stop it first if you want to replace it.")
-    plan_response = client.ask(
+    plan_response = client.request(
         "GET", "/v1/ring/plan", {"remove": name, "limit": 1}, accept=(404, 503)
     )
     for warning in plan_warnings(plan_response.json()) if plan_response.status == 200 else ():
@@ -44,7 +44,7 @@ def replace(session: Session, name: str) -> None:
 
 def _fetch_shared_settings(client: NodeClient, cluster: Json) -> Json:
     """Return `/v1/cluster/settings`. For an older release, `withheld` is None."""
-    response = client.ask("GET", "/v1/cluster/settings", accept=(404,))
+    response = client.request("GET", "/v1/cluster/settings", accept=(404,))
     if response.status == 200:
         settings: Json = response.json()
         return settings
@@ -106,7 +106,7 @@ def _describe_additions(withheld_keys: list[str] | None) -> str:
         )
     if not withheld_keys:
         return ""
-    advice = f"Add {names(withheld_keys)}, as on the other nodes. "
+    advice = f"Add {render_names(withheld_keys)}, as on the other nodes. "
     if "cluster.secret" in withheld_keys:
         advice += "`dynamo invite` prints the secret on one of them. "
     return advice
@@ -118,7 +118,7 @@ def _print_replacement(member: Json, cluster: Json, settings: Json) -> None:
         f"""\
 An empty node of the same name takes the place of {printable(member["name"])}. It gets its data \
 from the
-others, about {size(member["bytes"])}. Files of which no other node has a replica are lost
+others, about {render_size(member["bytes"])}. Files of which no other node has a replica are lost
 then, such as those of buckets with n=1. If the old disk still works, move its data_dir to the new
 machine instead.
 

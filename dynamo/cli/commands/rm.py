@@ -10,24 +10,24 @@ from typing import Any
 
 import click
 
-from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import (
     STORED_PATH,
     StoredPath,
-    files_in,
     has_files,
     has_siblings,
     is_file,
-    not_there,
-    read_path,
+    list_folder,
+    not_found_error,
+    parse_path,
 )
 from dynamo.client.session import Session, confirm, confirm_or_warn, warn, with_cluster, with_yes
-from dynamo.client.terminal import Bar
-from dynamo.client.threads import work_on
-from dynamo.text.phrases import format_count, names, printable
+from dynamo.client.terminal import ProgressBar
+from dynamo.client.threads import run_in_threads
+from dynamo.text.phrases import format_count, printable, render_names
 
-FILES_AT_ONCE = 4
+CONCURRENT_FILES = 4
 COUNTED_MAX = 10_000
 """The maximum number of files counted for the confirmation prompt."""
 
@@ -46,12 +46,12 @@ def command(
     The command asks before it deletes a folder, or a file that has siblings.
     """
     client = session.client()
-    paths = [read_path(argument) for argument in places]
+    paths = [parse_path(argument) for argument in places]
     targets = []
     for path in paths:
         if path.is_folder and not deep:
-            raise _folder_refused(path)
-        has_file = not path.is_folder and _exists(client, path)
+            raise _folder_error(path)
+        has_file = not path.is_folder and _is_existing_file(client, path)
         if deep and (not has_file or has_files(client, path.as_folder())):
             # A file and a folder may share a name. The folder is handled first.
             targets.append(path.as_folder())
@@ -59,8 +59,8 @@ def command(
             targets.append(path)
         elif not deep:
             if has_files(client, path.as_folder()):
-                raise _folder_refused(path)
-            raise not_there(path)
+                raise _folder_error(path)
+            raise not_found_error(path)
     if dry_run:
         _print_files(session, client, targets)
         return
@@ -68,15 +68,17 @@ def command(
     for path in targets:
         if not path.is_folder:
             _confirm_siblings(client, path, yes)
-    confirmed_files = {path: _agree_on(client, path, yes) for path in targets if path.is_folder}
+    confirmed_files = {
+        path: _confirm_folder(client, path, yes) for path in targets if path.is_folder
+    }
     for path in targets:
         if path.is_folder:
             _remove_folder(session, client, path, confirmed_files[path])
         else:
-            _remove(client, path)
+            _remove_file(client, path)
 
 
-def _exists(client: NodeClient, file: StoredPath) -> bool:
+def _is_existing_file(client: NodeClient, file: StoredPath) -> bool:
     """Return True if there is such a file, even if its content is lost."""
     try:
         return is_file(client, file)
@@ -101,7 +103,7 @@ def _print_files(session: Session, client: NodeClient, paths: list[StoredPath]) 
     count = 0
     for path in dict.fromkeys(paths):
         if path.is_folder and path.key and not has_files(client, path):
-            raise not_there(path)
+            raise not_found_error(path)
         outer_folders = (
             other_path
             for other_path in paths
@@ -109,32 +111,34 @@ def _print_files(session: Session, client: NodeClient, paths: list[StoredPath]) 
         )
         if any(path.key.startswith(folder.key) for folder in outer_folders):
             continue
-        for entry in files_in(client, path) if path.is_folder else [{"key": path.key}]:
+        for entry in list_folder(client, path) if path.is_folder else [{"key": path.key}]:
             file = StoredPath(path.bucket, entry["key"])
             click.echo(json.dumps(file._asdict()) if session.as_json else str(file))
             count += 1
     click.echo(f"Would delete {format_count(count, 'file')}. Nothing was changed.", err=True)
 
 
-def _folder_refused(path: StoredPath) -> Failure:
+def _folder_error(path: StoredPath) -> Failure:
     """Return the error for a folder or bucket that is deleted without `--recursive`."""
     advice = "Add -r to delete it recursively."
     if not path.key:
         advice = f"{advice} `dynamo bucket rm` deletes the bucket itself."
-    return Failure(f"{path} is a folder. {advice}", WRONG_USE)
+    return Failure(f"{path} is a folder. {advice}", EXIT_USAGE)
 
 
-def _agree_on(client: NodeClient, folder: StoredPath, yes: bool) -> list[dict[str, Any]] | None:
+def _confirm_folder(
+    client: NodeClient, folder: StoredPath, yes: bool
+) -> list[dict[str, Any]] | None:
     """Confirm deleting a folder, and return its files, or None if there are too many to list.
 
     The list excludes files that are written while the prompt is open.
     """
-    files = list(islice(files_in(client, folder), COUNTED_MAX))
+    files = list(islice(list_folder(client, folder), COUNTED_MAX))
     if not files and folder.key:
-        raise not_there(folder)
+        raise not_found_error(folder)
     qualifier = "more than " if len(files) == COUNTED_MAX else ""
     if files:
-        mirror_note = _name_copies(client, folder)
+        mirror_note = _describe_mirrors(client, folder)
         description = f"{qualifier}{format_count(len(files), 'file')} in {folder}{mirror_note}"
         if conflict_count := sum(entry.get("versions", 1) > 1 for entry in files):
             description += f", including {format_count(conflict_count, 'file')} with siblings"
@@ -142,9 +146,9 @@ def _agree_on(client: NodeClient, folder: StoredPath, yes: bool) -> list[dict[st
     return None if qualifier else files
 
 
-def _name_copies(client: NodeClient, folder: StoredPath) -> str:
+def _describe_mirrors(client: NodeClient, folder: StoredPath) -> str:
     """Return a prompt suffix that lists the mirrors to which the deletes would propagate."""
-    response = client.ask("GET", "/v1/mirrors", accept=(401, 403, 404))
+    response = client.request("GET", "/v1/mirrors", accept=(401, 403, 404))
     urls = {
         mirror["url"]
         for mirror in (response.json()["mirrors"] if response.status == 200 else ())
@@ -152,7 +156,7 @@ def _name_copies(client: NodeClient, folder: StoredPath) -> str:
         if mirror["deletes"] or mirror.get("markers")
         if mirror["prefix"].startswith(folder.key) or folder.key.startswith(mirror["prefix"])
     }
-    return printable(f", and their copies in {names(sorted(urls))}") if urls else ""
+    return printable(f", and their copies in {render_names(sorted(urls))}") if urls else ""
 
 
 def _remove_folder(
@@ -166,18 +170,20 @@ def _remove_folder(
 
         def remove_entry(entry: dict[str, Any]) -> None:
             nonlocal deleted_count
-            _remove(worker_client, StoredPath(folder.bucket, entry["key"]))
+            _remove_file(worker_client, StoredPath(folder.bucket, entry["key"]))
             with lock:
                 deleted_count += 1
                 bar.show(f"{folder}", done=deleted_count)
 
         return remove_entry
 
-    with Bar(session.timing) as bar:
+    with ProgressBar(session.timing) as bar:
         bar.show(total=None if files is None else len(files))
-        work_on(files_in(client, folder) if files is None else files, make_worker, FILES_AT_ONCE)
+        run_in_threads(
+            list_folder(client, folder) if files is None else files, make_worker, CONCURRENT_FILES
+        )
     click.echo(f"Deleted: {format_count(deleted_count, 'file')}.", err=True)
 
 
-def _remove(client: NodeClient, path: StoredPath) -> None:
-    client.ask("DELETE", path.url)
+def _remove_file(client: NodeClient, path: StoredPath) -> None:
+    client.request("DELETE", path.url)

@@ -9,34 +9,41 @@ from typing import Any
 import click
 
 from dynamo.cli.capacity import capacity_lines
-from dynamo.cli.deleted_buckets import ask_deleted, print_deleted
+from dynamo.cli.deleted_buckets import fetch_deleted, print_deleted
 from dynamo.cli.health import (
     DISK_STATES,
     REBUILD_PREFIX,
     REDUNDANCY_CODES,
     SLOW_STATES,
-    belongs,
-    change_text,
+    describe_change,
     diagnose,
     down_since,
     exit_status,
     format_command,
+    is_in_ring,
     processes_of,
-    state_of,
+    state_label,
 )
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import STYLES, print_table, print_text
 from dynamo.features.backup.status_line import describe_last_backup
 from dynamo.features.deliveries.status_table import print_deliveries
 from dynamo.features.disks.status_table import list_disks, print_disks
-from dynamo.features.erasure_coding.cli_output import ask_codes, print_codes
-from dynamo.text.phrases import MISSING, format_count, latency, names, number, printable
+from dynamo.features.erasure_coding.cli_output import fetch_codes, print_codes
+from dynamo.text.phrases import (
+    MISSING,
+    format_count,
+    printable,
+    render_latency,
+    render_names,
+    render_number,
+)
 
 ROWS_MAX = 20
 """The maximum number of healthy nodes or disks listed without --all."""
 
-HEAD = ("NODE", "ZONE", "STATE", "DISK", "REPLICAS", "HINTS", "VERSION")
-TIMES = {"PING": "round_trip", "SYNC": "sync", "P99": "p99"}
+COLUMNS = ("NODE", "ZONE", "STATE", "DISK", "REPLICAS", "HINTS", "VERSION")
+LATENCY_COLUMNS = {"PING": "round_trip", "SYNC": "sync", "P99": "p99"}
 
 
 @click.command()
@@ -59,14 +66,14 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     or may be lost.
     """
     client = session.client()
-    response = client.cluster()
+    response = client.fetch_cluster()
     cluster = response.json()
     diagnosis = diagnose(session, client, cluster)
     problems = diagnosis.problems
     if session.as_json:
-        session.print_answer(response)
+        session.print_response(response)
         click.get_current_context().exit(exit_status(problems))
-    members = [member for member in cluster["members"] if belongs(member)]
+    members = [member for member in cluster["members"] if is_in_ring(member)]
     messages = diagnosis.messages
     worst_problem = next((problem for problem in messages if problem["severity"] in STYLES), None)
     _print_headline(cluster["cluster"], worst_problem, problems)
@@ -85,16 +92,16 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     _print_nodes(members, downtimes, degraded_states, everybody or processes, processes)
     _print_disks(members, everybody)
     if cluster.get("change"):
-        print_text(change_text(cluster["change"]))
-    delivery_response = client.ask("GET", "/v1/deliveries", accept=(404,))
+        print_text(describe_change(cluster["change"]))
+    delivery_response = client.request("GET", "/v1/deliveries", accept=(404,))
     if delivery_response.status == 200:
         print_deliveries(delivery_response.json()["deliveries"], now, everything=everybody)
-    print_codes(ask_codes(client, with_savings=True), everything=everybody)
-    print_deleted(ask_deleted(client), now, everything=everybody)
+    print_codes(fetch_codes(client, with_savings=True), show_all=everybody)
+    print_deleted(fetch_deleted(client), now, everything=everybody)
     if "last_backup" in cluster:  # Releases before 0.5 do not record it.
         print_text(describe_last_backup(cluster["last_backup"]))
     # Older releases lack the route.
-    capacity_response = client.ask("GET", "/v1/room", accept=(404,))
+    capacity_response = client.request("GET", "/v1/room", accept=(404,))
     for line in capacity_lines(capacity_response.json()) if capacity_response.status == 200 else ():
         print_text(line)
     for problem in messages:
@@ -104,7 +111,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
         ):
             print_text(problem["says"])
     if worst_problem is not None:
-        _advise(session, worst_problem)
+        _print_remedies(session, worst_problem)
     extra_count = len(messages) - (worst_problem is not None)
     if extra_count:
         amount = f"{extra_count} more" if worst_problem else format_count(extra_count, "notice")
@@ -135,7 +142,7 @@ def _print_nodes(
 ) -> None:
     """Print the node table. `downtimes` are in seconds, and `degraded_states` are the labels of
     slow or failing nodes."""
-    states = {m["name"]: state_of(m, downtimes.get(m["name"])) for m in members}
+    states = {m["name"]: state_label(m, downtimes.get(m["name"])) for m in members}
     states |= {name: state for name, state in degraded_states.items() if name not in downtimes}
     healthy_members = [member for member in members if states[member["name"]] == "healthy"]
     # Healthy nodes are listed next to a slow one, so that latencies can be compared.
@@ -145,28 +152,33 @@ def _print_nodes(
     )
     has_processes = any("processes" in member for member in members)
     rows = []
-    latency_columns = TIMES if any("round_trip" in member for member in members) else {}
+    latency_columns = LATENCY_COLUMNS if any("round_trip" in member for member in members) else {}
     for member in members:
         if not hides_healthy or states[member["name"]] != "healthy":
             process_count = (str(len(processes_of(member))),) * has_processes
             rows.append(
-                _row(member, states[member["name"]])
+                _format_row(member, states[member["name"]])
                 + process_count
-                + _times(member, latency_columns)
+                + _format_latencies(member, latency_columns)
             )
         for process in processes_of(member) if with_processes and "processes" in member else ():
             # The zone and the disk are those of the node.
             process_row = {**process, "name": f"  {process['name']}", "zone": "", "disk": None}
             rows.append(
-                (*_row(process_row, state_of(process)), "", *_times(process, latency_columns))
+                (
+                    *_format_row(process_row, state_label(process)),
+                    "",
+                    *_format_latencies(process, latency_columns),
+                )
             )
     if rows:
-        header = HEAD + ("PROCESSES",) * has_processes + tuple(latency_columns)
+        header = COLUMNS + ("PROCESSES",) * has_processes + tuple(latency_columns)
         print_table(header, rows, right="DISK REPLICAS HINTS PING SYNC P99 PROCESSES")
     if hides_healthy and healthy_members:
         verb = "is" if len(healthy_members) == 1 else "are"
         print_text(
-            f"{names([m['name'] for m in healthy_members])} {verb} healthy (--all lists all nodes)"
+            f"{render_names([m['name'] for m in healthy_members])} {verb} healthy (--all "
+            "lists all nodes)"
         )
 
 
@@ -183,7 +195,7 @@ def _print_disks(members: Sequence[Mapping[str, Any]], show_all: bool) -> None:
         )
 
 
-def _row(member: Mapping[str, Any], state: str) -> tuple[str, ...]:
+def _format_row(member: Mapping[str, Any], state: str) -> tuple[str, ...]:
     disk = member.get("disk")
     usage = f"{100 - 100 * disk['free'] / disk['size']:.0f} %" if disk and disk["size"] else MISSING
     return (
@@ -191,21 +203,21 @@ def _row(member: Mapping[str, Any], state: str) -> tuple[str, ...]:
         member["zone"],
         state,
         usage,
-        number(member.get("objects")),
-        number(member["hints"]) if member.get("hints") else MISSING,
+        render_number(member.get("objects")),
+        render_number(member["hints"]) if member.get("hints") else MISSING,
         member.get("version") or MISSING,
     )
 
 
-def _times(member: Mapping[str, Any], columns: Mapping[str, str]) -> tuple[str, ...]:
-    return tuple(latency(member.get(field)) for field in columns.values())
+def _format_latencies(member: Mapping[str, Any], columns: Mapping[str, str]) -> tuple[str, ...]:
+    return tuple(render_latency(member.get(field)) for field in columns.values())
 
 
-def _advise(session: Session, problem: Mapping[str, Any]) -> None:
+def _print_remedies(session: Session, problem: Mapping[str, Any]) -> None:
     """Print the remedies for a problem."""
     if problem["do"]:
         click.echo("What to do:")
     for remedy in problem["do"]:
-        print_text(remedy["text"], start="  ")
+        print_text(remedy["text"], prefix="  ")
         if remedy["command"]:
             click.echo(f"    {format_command(session, remedy['command'])}")

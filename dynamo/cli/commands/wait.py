@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import click
 
-from dynamo.cli.health import ask_redundancy, check_cluster
+from dynamo.cli.health import check_cluster, fetch_redundancy
 from dynamo.client.failure import Failure
 from dynamo.client.option_types import SECONDS
 from dynamo.client.session import Session, with_cluster
-from dynamo.client.terminal import Bar
-from dynamo.text.phrases import printable, span
+from dynamo.client.terminal import ProgressBar
+from dynamo.text.phrases import printable, render_duration
 
 POLL_S = 0.5
-NEWS_S = 10.0
+REPORT_INTERVAL_S = 10.0
 """The minimum interval between progress lines when there is no terminal."""
 
 
@@ -37,9 +37,9 @@ def command(session: Session, timeout: float) -> None:
     session.nodes.is_quiet = True
     started_at = timing.now()
     reported_reason = ""
-    reported_at = started_at - NEWS_S
+    reported_at = started_at - REPORT_INTERVAL_S
     drained_processes = set[str]()
-    with Bar(timing) as bar:
+    with ProgressBar(timing) as bar:
         while True:
             response, wait_reason = check_cluster(session, drained_processes)
             now = timing.now()
@@ -47,17 +47,22 @@ def command(session: Session, timeout: float) -> None:
                 break
             if now - started_at >= timeout:
                 raise Failure(
-                    f"The cluster is not healthy after {span(now - started_at)}. {wait_reason}"
+                    f"The cluster is not healthy after {render_duration(now - started_at)}. "
+                    f"{wait_reason}"
                 )
             bar.show(wait_reason)
-            if not bar.visible and wait_reason != reported_reason and now - reported_at >= NEWS_S:
+            if (
+                not bar.is_visible
+                and wait_reason != reported_reason
+                and now - reported_at >= REPORT_INTERVAL_S
+            ):
                 reported_reason = wait_reason
                 reported_at = now
                 click.echo(wait_reason, err=True)
             timing.sleep(min(POLL_S, timeout))
     if session.as_json:
-        session.print_answer(response)
-    if (redundancy := ask_redundancy(session.client())) and redundancy["state"] != "healthy":
+        session.print_response(response)
+    if (redundancy := fetch_redundancy(session.client())) and redundancy["state"] != "healthy":
         click.echo(printable(" ".join(["All nodes are up.", *redundancy["reasons"]])), err=True)
     elif not session.as_json:
         click.echo("All nodes are healthy.", err=True)

@@ -10,19 +10,19 @@ from typing import TYPE_CHECKING
 
 import click
 
-from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient, read_all
 from dynamo.client.session import Session, with_cluster
-from dynamo.text.phrases import moment, printable
+from dynamo.text.phrases import printable, render_time
 
 if TYPE_CHECKING:
     from dynamo.client.transport import StreamedResponse
 
-PAST = 10
-SILENCE_S = 40.0
+INITIAL_EVENTS = 10
+IDLE_TIMEOUT_S = 40.0
 """The stream's idle timeout. A node sends a heartbeat every 15 seconds."""
 
-KNOWN_MAX = 1000
+HISTORY_MAX = 1000
 
 
 @click.command()
@@ -32,39 +32,39 @@ def command(session: Session) -> None:
 
     The output starts with the most recent events. With --json, each event is one line of JSON.
     """
-    client = session.client(SILENCE_S)
-    printed_events = deque[bytes](maxlen=KNOWN_MAX)
-    event_count = PAST
+    client = session.client(IDLE_TIMEOUT_S)
+    printed_events = deque[bytes](maxlen=HISTORY_MAX)
+    event_count = INITIAL_EVENTS
     while True:
         stream = client.exchange("GET", "/v1/events", {}, lambda response: response)
         if stream.status != 200:
-            raise _failure(client, stream)
+            raise _stream_failure(client, stream)
         # A new stream has no history, so fetch earlier or missed events separately.
-        _catch_up(session, event_count, printed_events)
-        event_count = KNOWN_MAX
+        _print_missed_events(session, event_count, printed_events)
+        event_count = HISTORY_MAX
         with suppress(OSError):
-            for event_type, event in _events(stream):
+            for event_type, event in _parse_events(stream):
                 if event_type == b"happened":
-                    _print(session, event, printed_events)
+                    _print_event(session, event, printed_events)
                 elif event_type == b"reset":
                     # The node dropped events, for example after a member was removed.
-                    _catch_up(session, event_count, printed_events)
+                    _print_missed_events(session, event_count, printed_events)
         stream.close()
         client.fail_over(stream.node)
         session.timing.sleep(0.5)
 
 
-def _catch_up(session: Session, event_count: int, printed_events: deque[bytes]) -> None:
-    response = session.client().ask("GET", "/v1/events", {"past": event_count})
+def _print_missed_events(session: Session, event_count: int, printed_events: deque[bytes]) -> None:
+    response = session.client().request("GET", "/v1/events", {"past": event_count})
     # After a failover, the same events may have slightly different timestamps.
     latest_at = max((json.loads(event)["at"] for event in printed_events), default="")
     for event in reversed(response.json()["events"]):
         if event["at"] > latest_at:
             payload = json.dumps(event, ensure_ascii=False, separators=(",", ":"))
-            _print(session, payload.encode(), printed_events)
+            _print_event(session, payload.encode(), printed_events)
 
 
-def _events(stream: StreamedResponse) -> Iterator[tuple[bytes, bytes]]:
+def _parse_events(stream: StreamedResponse) -> Iterator[tuple[bytes, bytes]]:
     """Yield the kind and the data of each event in a stream of server-sent events."""
     event_type = b""
     for line in stream.lines():
@@ -75,7 +75,7 @@ def _events(stream: StreamedResponse) -> Iterator[tuple[bytes, bytes]]:
             yield event_type, value
 
 
-def _print(session: Session, event: bytes, printed_events: deque[bytes]) -> None:
+def _print_event(session: Session, event: bytes, printed_events: deque[bytes]) -> None:
     """Print an event, unless it was printed before."""
     if event in printed_events:
         return
@@ -84,12 +84,12 @@ def _print(session: Session, event: bytes, printed_events: deque[bytes]) -> None
         click.echo(event)
         return
     notice = json.loads(event)
-    event_time = moment(notice["at"], session.timing.wall(), with_seconds=True)
+    event_time = render_time(notice["at"], session.timing.wall(), with_seconds=True)
     click.echo(f"{event_time}  {printable(notice['text'])}")
 
 
-def _failure(client: NodeClient, stream: StreamedResponse) -> Failure:
+def _stream_failure(client: NodeClient, stream: StreamedResponse) -> Failure:
     response = read_all(stream)
     if response.status == 404:
-        return Failure("This node runs an older release, which has no events.", NOT_THERE)
-    return client.failure(response)
+        return Failure("This node runs an older release, which has no events.", EXIT_NOT_FOUND)
+    return client.make_failure(response)

@@ -7,13 +7,13 @@ from typing import Any
 
 import click
 
-from dynamo.client.failure import BAD, NOT_THERE, TRY_LATER, Failure
-from dynamo.client.node_client import quoted
-from dynamo.client.paths import STORED_PATH, read_file_path
+from dynamo.client.failure import EXIT_CRITICAL, EXIT_NOT_FOUND, EXIT_TEMPFAIL, Failure
+from dynamo.client.node_client import quote_segment
+from dynamo.client.paths import STORED_PATH, parse_file_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import print_table
 from dynamo.features.erasure_coding.cli_output import print_fragments
-from dynamo.text.phrases import format_count, moment, names, size
+from dynamo.text.phrases import format_count, render_names, render_size, render_time
 
 Json = Mapping[str, Any]
 
@@ -23,37 +23,42 @@ Json = Mapping[str, Any]
 @with_cluster
 def command(session: Session, file: str) -> None:
     """Show which nodes hold the replicas or fragments of a file."""
-    path = read_file_path(file)
+    path = parse_file_path(file)
     client = session.client()
-    response = client.ask("GET", f"/v1/ring/{quoted(path.bucket)}/{quoted(path.key)}")
+    response = client.request(
+        "GET", f"/v1/ring/{quote_segment(path.bucket)}/{quote_segment(path.key)}"
+    )
     placement = response.json()
     replicas = placement["replicas"]
     if session.as_json:
-        session.print_answer(response)
+        session.print_response(response)
     if not any(replica["versions"] for replica in replicas):
         is_deleted = any(replica["context"] for replica in replicas)
         unreachable_nodes = [replica["name"] for replica in replicas if replica.get("error")]
         if unreachable_nodes and not is_deleted:
             raise Failure(
-                f"No reachable node has {path}. It may be on {names(unreachable_nodes)}, which "
+                f"No reachable node has {path}. It may be on "
+                f"{render_names(unreachable_nodes)}, which "
                 f"{'does' if len(unreachable_nodes) == 1 else 'do'} not respond.",
-                TRY_LATER,
+                EXIT_TEMPFAIL,
             )
-        raise Failure(f"{path} was deleted." if is_deleted else f"There is no {path}.", NOT_THERE)
+        raise Failure(
+            f"{path} was deleted." if is_deleted else f"There is no {path}.", EXIT_NOT_FOUND
+        )
     if not session.as_json:
         _print_placement(session, path.bucket, path.key, placement)
     if placement.get("state") == "lost":
         raise Failure(
             f"{path} is lost: too few intact replicas or fragments are left. Run `dynamo doctor` "
             "for recovery steps.",
-            BAD,
+            EXIT_CRITICAL,
         )
 
 
 def _print_placement(session: Session, bucket: str, key: str, placement: Json) -> None:
-    path = f"/v1/buckets/{quoted(bucket)}/fragments/{quoted(key)}"
+    path = f"/v1/buckets/{quote_segment(bucket)}/fragments/{quote_segment(key)}"
     # 404: an older release without the route. 503: no owner is reachable.
-    response = session.client().ask("GET", path, accept=(404, 503))
+    response = session.client().request("GET", path, accept=(404, 503))
     large_versions = response.json()["versions"] if response.status == 200 else []
     _print_copies(placement, large_versions, session.timing.wall())
     print_fragments(large_versions)
@@ -70,11 +75,11 @@ def _print_copies(placement: Json, large_versions: Sequence[Json], now: float) -
         name.partition("/")[0] for version in large_versions for name in version["copies"]
     }
     replicas_by_name = {replica["name"]: replica for replica in replicas}
-    newest_at = max(_newest(replica) for replica in replicas if replica["versions"])
+    newest_at = max(_last_modified(replica) for replica in replicas if replica["versions"])
     rows = []
     for position, name in enumerate([*owners, *(set(replicas_by_name) - set(owners))], 1):
         replica = replicas_by_name.get(name, {"liveness": "dead", "versions": [], "hint_for": []})
-        state, details = _describe(replica, newest_at, now)
+        state, details = _describe_replica(replica, newest_at, now)
         if state == "has it" and is_coded and name not in copy_holders:
             state = "metadata only"
         elif name in placement.get("damaged", ()):
@@ -82,12 +87,12 @@ def _print_copies(placement: Json, large_versions: Sequence[Json], now: float) -
         hint_holders = [holder["name"] for holder in replicas if name in holder["hint_for"]]
         if hint_holders:
             verb = "keeps" if len(hint_holders) == 1 else "keep"
-            details = f"{names(hint_holders)} {verb} a hint for it"
+            details = f"{render_names(hint_holders)} {verb} a hint for it"
         rows.append((str(position) if name in owners else "+", name, state, details))
     print_table(("REPLICA", "NODE", "STATE", "FILE"), rows)
 
 
-def _describe(replica: Json, newest_at: str, now: float) -> tuple[str, str]:
+def _describe_replica(replica: Json, newest_at: str, now: float) -> tuple[str, str]:
     """Return the STATE and FILE columns for a replica."""
     versions: Sequence[Json] = replica["versions"]
     if not versions:
@@ -95,12 +100,12 @@ def _describe(replica: Json, newest_at: str, now: float) -> tuple[str, str]:
             return "down", ""
         error = replica.get("error")
         return ("unknown", error) if error else ("missing", "")
-    modified_at = moment(versions[0]["modified"], now, with_seconds=True)
-    details = f"{size(versions[0]['size'])}  {modified_at}"
+    modified_at = render_time(versions[0]["modified"], now, with_seconds=True)
+    details = f"{render_size(versions[0]['size'])}  {modified_at}"
     if len(versions) > 1:
         return f"has {format_count(len(versions), 'sibling')}", details
     return "has it" if versions[0]["modified"] >= newest_at else "stale", details
 
 
-def _newest(replica: Json) -> str:
+def _last_modified(replica: Json) -> str:
     return max(str(version["modified"]) for version in replica["versions"])

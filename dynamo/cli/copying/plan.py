@@ -11,27 +11,27 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from dynamo.client.failure import NOT_ALLOWED, NOT_THERE, WRONG_USE, Failure
+from dynamo.client.failure import EXIT_DENIED, EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import (
     StoredPath,
-    files_in,
     find_file,
     has_files,
     has_siblings,
-    not_there,
-    read_path,
+    list_folder,
+    not_found_error,
+    parse_path,
 )
 from dynamo.runtime.paths import exists, is_dir, lexists
 from dynamo.text.phrases import printable
 
-Place = StoredPath | str
+CopyPath = StoredPath | str
 """A path in the store, or a local path. `-` is standard input or output."""
 
 
 class CopyItem(NamedTuple):
-    source: Place
-    target: Place
+    source: CopyPath
+    target: CopyPath
     """A local target is relative to `CopyPlan.folder`."""
     size: int | None
     """The size in bytes, None if it is not known yet."""
@@ -40,71 +40,71 @@ class CopyItem(NamedTuple):
     """The reason why this cannot be copied, "" for a normal file."""
 
 
-def read_copy_path(text: str) -> Place:
+def parse_copy_path(text: str) -> CopyPath:
     """Parse a path argument. It is local if it has no slash, or starts with /, ./, ../ or ~/."""
     if not text:
-        raise Failure("A path is empty. Is a shell variable not set?", WRONG_USE)
+        raise Failure("A path is empty. Is a shell variable not set?", EXIT_USAGE)
     if "/" not in text or text.startswith(("/", "./", "../", "~/")):
         return text
-    return read_path(text)
+    return parse_path(text)
 
 
 class CopyPlan:
     """The files that one `dynamo cp` copies."""
 
     def __init__(
-        self, client: NodeClient, sources: Sequence[Place], target: Place, *, deep: bool
+        self, client: NodeClient, sources: Sequence[CopyPath], target: CopyPath, *, recursive: bool
     ) -> None:
         self._client = client
         self._sources = sources
         self._target = target
-        self._deep = deep
+        self._recursive = recursive
         if isinstance(target, str) and any(isinstance(source, str) for source in sources):
             raise Failure(
                 "Both paths are local. A path in the store contains a slash, such as photos/.",
-                WRONG_USE,
+                EXIT_USAGE,
             )
-        self._folders = [self._is_folder(source) for source in sources]
-        self._into = self._is_container(target)
-        if len(sources) > 1 and not self._into:
+        self._is_folder_source = [self._check_is_folder(source) for source in sources]
+        self._is_target_container = self._is_container(target)
+        if len(sources) > 1 and not self._is_target_container:
             raise Failure(
-                f"To copy several files, write {printable(str(target))}/ with a slash.", WRONG_USE
+                f"To copy several files, write {printable(str(target))}/ with a slash.", EXIT_USAGE
             )
-        if self._into and "-" in sources:
+        if self._is_target_container and "-" in sources:
             raise Failure(
                 f"The standard input has no name. Add a file name after {printable(str(target))}.",
-                WRONG_USE,
+                EXIT_USAGE,
             )
-        self._require_own_names()
+        self._require_unique_names()
         self.folder = ""
         """The local folder that receives the files, if the target is on this machine."""
         self._name = ""
         if isinstance(target, str):
             self.folder = target
-            if not self._into and not self._folders[0]:
+            if not self._is_target_container and not self._is_folder_source[0]:
                 # Replace the target of a symbolic link, not the link itself.
                 self.folder, self._name = os.path.split(os.path.realpath(target))
 
-    def _require_own_names(self) -> None:
+    def _require_unique_names(self) -> None:
         """Raise `Failure` if two sources would overwrite each other."""
-        names = [_own_name(source) for source in self._sources]
+        names = [_base_name(source) for source in self._sources]
         duplicate_name = next((name for name in names if name and names.count(name) > 1), None)
         if duplicate_name is not None:
             raise Failure(
                 f"Several sources are called {printable(duplicate_name)}. Copy them to different "
                 "folders.",
-                WRONG_USE,
+                EXIT_USAGE,
             )
 
     @property
     def is_single(self) -> bool:
         """Return True if this copies exactly one file."""
-        return len(self._sources) == 1 and not self._folders[0]
+        return len(self._sources) == 1 and not self._is_folder_source[0]
 
     def items(self, client: NodeClient | None = None) -> Iterator[CopyItem]:
         """Lazily yield the files to copy. Other threads must pass their own `client`."""
-        for source, is_folder in zip(self._sources, self._folders, strict=True):
-            name = _own_name(source) if self._into else self._name
+        for source, is_folder in zip(self._sources, self._is_folder_source, strict=True):
+            name = _base_name(source) if self._is_target_container else self._name
             if isinstance(source, str):
                 yield from self._local_items(source, name, is_folder)
             elif is_folder:
@@ -112,17 +112,17 @@ class CopyPlan:
                     fault = (
                         "A folder has the same name. Copy the file separately under another name."
                     )
-                    yield CopyItem(source, self._within(name), None, fault)
+                    yield CopyItem(source, self._path_in_target(name), None, fault)
                 yield from self._stored_items(client or self._client, source.as_folder(), name)
             else:
-                yield CopyItem(source, self._named(name), None)
+                yield CopyItem(source, self._file_target(name), None)
 
     def targets_with_siblings(self) -> list[StoredPath]:
         """Return the stored files with several siblings that the copy would overwrite."""
         conflicted_paths: list[StoredPath] = []
         candidates: set[StoredPath] = set()
-        for source, is_folder in zip(self._sources, self._folders, strict=True):
-            target = self._named(_own_name(source) if self._into else "")
+        for source, is_folder in zip(self._sources, self._is_folder_source, strict=True):
+            target = self._file_target(_base_name(source) if self._is_target_container else "")
             if isinstance(target, str):
                 return []
             if is_folder:
@@ -137,46 +137,46 @@ class CopyPlan:
 
     def _siblings_in(self, folder: StoredPath) -> Iterator[StoredPath]:
         try:
-            for entry in files_in(self._client, folder):
+            for entry in list_folder(self._client, folder):
                 if entry.get("versions", 1) > 1:
                     yield StoredPath(folder.bucket, entry["key"])
         except Failure as failure:
-            if failure.exit_code != NOT_ALLOWED:  # A key may be allowed only to upload.
+            if failure.exit_code != EXIT_DENIED:  # A key may be allowed only to upload.
                 raise
 
     def _local_items(self, source: str, name: str, is_folder: bool) -> Iterator[CopyItem]:
         if not is_folder:
-            yield CopyItem(source, self._named(name), None)
+            yield CopyItem(source, self._file_target(name), None)
             return
         prefix = f"{name}/" if name else ""
-        for path, size, fault in _walk(source):
+        for path, size, fault in _walk_files(source):
             relative_path = os.path.relpath(path, source).replace(os.sep, "/")
-            yield CopyItem(path, self._within(prefix + relative_path), size, fault)
+            yield CopyItem(path, self._path_in_target(prefix + relative_path), size, fault)
 
     def _stored_items(
         self, client: NodeClient, source: StoredPath, name: str
     ) -> Iterator[CopyItem]:
         prefix = f"{name}/" if name else ""
-        target = self._within(prefix)
-        if isinstance(target, StoredPath) and _contains(source, target):
-            raise Failure(f"{target} is in {source}, so the copy would never end.", WRONG_USE)
-        for entry in files_in(client, source):
+        target = self._path_in_target(prefix)
+        if isinstance(target, StoredPath) and _is_ancestor(source, target):
+            raise Failure(f"{target} is in {source}, so the copy would never end.", EXIT_USAGE)
+        for entry in list_folder(client, source):
             relative_key = entry["key"][len(source.key) :]
             size = None if entry.get("unreadable") else entry["size"]
             if isinstance(target, str) and relative_key[-1:] in ("", "/") and size == 0:
                 continue  # Some programs store an empty file to show an empty folder.
             file = StoredPath(source.bucket, entry["key"])
-            yield CopyItem(file, self._within(prefix + relative_key), size)
+            yield CopyItem(file, self._path_in_target(prefix + relative_key), size)
 
-    def _named(self, name: str) -> Place:
+    def _file_target(self, name: str) -> CopyPath:
         """Return the target of a single file."""
         return (
             self._target
-            if isinstance(self._target, StoredPath) and not self._into
-            else self._within(name)
+            if isinstance(self._target, StoredPath) and not self._is_target_container
+            else self._path_in_target(name)
         )
 
-    def _within(self, name: str) -> Place:
+    def _path_in_target(self, name: str) -> CopyPath:
         """Return the path of `name` within the target folder."""
         if isinstance(self._target, str):
             return name
@@ -184,36 +184,38 @@ class CopyPlan:
             self._target.bucket, (self._target.as_folder().key if self._target.key else "") + name
         )
 
-    def _is_folder(self, source: Place) -> bool:
+    def _check_is_folder(self, source: CopyPath) -> bool:
         if isinstance(source, str):
             is_folder = is_dir(source, if_unknown=False)
             if len(self._sources) == 1 and source != "-" and not lexists(source):
-                raise Failure(f"There is no {printable(source)} on this machine.", NOT_THERE)
+                raise Failure(f"There is no {printable(source)} on this machine.", EXIT_NOT_FOUND)
         else:
-            has_contents = self._deep and has_files(self._client, source.as_folder())
-            if self._deep and source.is_folder and source.key and not has_contents:
-                raise not_there(source)
+            has_contents = self._recursive and has_files(self._client, source.as_folder())
+            if self._recursive and source.is_folder and source.key and not has_contents:
+                raise not_found_error(source)
             is_folder = source.is_folder or has_contents
-        if is_folder and not self._deep:
-            raise folder_refused(source)
+        if is_folder and not self._recursive:
+            raise folder_error(source)
         return is_folder
 
-    def _is_container(self, target: Place) -> bool:
+    def _is_container(self, target: CopyPath) -> bool:
         """Return True if the target is a folder in which the sources keep their names."""
         if isinstance(target, StoredPath):
             return target.is_folder
         if target.endswith("/") or os.path.basename(target) in (".", ".."):
             return True
-        return is_dir(target, if_unknown=False) and (len(self._sources) > 1 or not self._folders[0])
+        return is_dir(target, if_unknown=False) and (
+            len(self._sources) > 1 or not self._is_folder_source[0]
+        )
 
 
-def folder_refused(source: Place) -> Failure:
+def folder_error(source: CopyPath) -> Failure:
     """Return the error for a folder that is copied without `--recursive`."""
     message = f"{printable(str(source))} is a folder. Add -r to copy it recursively."
-    return Failure(message, WRONG_USE)
+    return Failure(message, EXIT_USAGE)
 
 
-def _own_name(path: Place) -> str:
+def _base_name(path: CopyPath) -> str:
     """Return the base name of a path, or "" for `.` and `..`, whose contents are copied."""
     if isinstance(path, str):
         name = os.path.basename(path.rstrip("/"))
@@ -221,11 +223,11 @@ def _own_name(path: Place) -> str:
     return path.key.removesuffix("/").rpartition("/")[2] if path.key else path.bucket
 
 
-def _contains(outer: StoredPath, inner: StoredPath) -> bool:
+def _is_ancestor(outer: StoredPath, inner: StoredPath) -> bool:
     return outer.bucket == inner.bucket and inner.key.startswith(outer.key)
 
 
-def _walk(folder: str) -> Iterator[tuple[str, int | None, str]]:
+def _walk_files(folder: str) -> Iterator[tuple[str, int | None, str]]:
     """Yield (path, size, error message) for each file under a local directory."""
     pending_folders = [folder]
     while pending_folders:

@@ -14,13 +14,13 @@ from dynamo.cli.rollout.kubernetes import StatefulSet
 from dynamo.cli.rollout.steps import Rollout
 from dynamo.client.failure import Failure
 from dynamo.client.login import Login, read_ca
-from dynamo.client.node_client import ANSWER_S
+from dynamo.client.node_client import READ_TIMEOUT_S
 from dynamo.client.session import Session
 from dynamo.config import Config, ConfigError, load
 from dynamo.config.client_certificates import client_authorities
 from dynamo.runtime.paths import is_file
 
-ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+SERVICE_ACCOUNT_DIR = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
 
 @click.command()
@@ -45,7 +45,7 @@ def command(phase: str, conf: str, name: str, domain: str, nodes: int) -> None:
         session.nodes.is_quiet = True
         return session
 
-    rollout = Rollout(_find_set(name), open_session, Session().timing)
+    rollout = Rollout(_find_stateful_set(name), open_session, Session().timing)
     if phase == "pre":
         rollout.prepare(nodes)
     else:
@@ -60,17 +60,17 @@ def read_authorities(config: Config, environ: Mapping[str, str]) -> str:
     return authorities
 
 
-def _find_set(name: str) -> StatefulSet:
+def _find_stateful_set(name: str) -> StatefulSet:
     host = os.environ["KUBERNETES_SERVICE_HOST"]
     port = int(os.environ["KUBERNETES_SERVICE_PORT"])
-    context = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
+    context = ssl.create_default_context(cafile=SERVICE_ACCOUNT_DIR / "ca.crt")
     # From Python 3.13 on, the default refuses the authorities of many older clusters.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return StatefulSet(
         name,
-        (ACCOUNT / "namespace").read_text(),
-        lambda: HTTPSConnection(host, port, timeout=ANSWER_S, context=context),
-        (ACCOUNT / "token").read_text,
+        (SERVICE_ACCOUNT_DIR / "namespace").read_text(),
+        lambda: HTTPSConnection(host, port, timeout=READ_TIMEOUT_S, context=context),
+        (SERVICE_ACCOUNT_DIR / "token").read_text,
     )
 
 

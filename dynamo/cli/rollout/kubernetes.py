@@ -7,7 +7,7 @@ from collections.abc import Callable
 from http.client import HTTPConnection, HTTPException
 from typing import Any, NamedTuple
 
-from dynamo.client.failure import NOT_ALLOWED, TRY_LATER, Failure
+from dynamo.client.failure import EXIT_DENIED, EXIT_TEMPFAIL, Failure
 from dynamo.text.phrases import printable
 
 BODY_BYTES_MAX = 64 * 1024 * 1024
@@ -27,7 +27,7 @@ class Pod(NamedTuple):
 
 
 class StatefulSet(NamedTuple):
-    """The cluster's StatefulSet. Requests raise `Failure`, with `TRY_LATER` if transient."""
+    """The cluster's StatefulSet. Requests raise `Failure`, with `EXIT_TEMPFAIL` if transient."""
 
     name: str
     namespace: str
@@ -35,33 +35,33 @@ class StatefulSet(NamedTuple):
     read_token: Callable[[], str]
     """Returns the token of the service account, which Kubernetes renews."""
 
-    def pods(self) -> list[Pod]:
+    def list_pods(self) -> list[Pod]:
         """Return the desired pods by ordinal, or none if the StatefulSet does not exist."""
-        stateful_set = self._ask("GET", self._path)
+        stateful_set = self._request("GET", self._path)
         if stateful_set is None:
             return []
         if (
             stateful_set["status"].get("observedGeneration", 0)
             < stateful_set["metadata"]["generation"]
         ):
-            raise Failure("Kubernetes has not yet observed the new settings.", TRY_LATER)
+            raise Failure("Kubernetes has not yet observed the new settings.", EXIT_TEMPFAIL)
         names = (f"{self.name}-{ordinal}" for ordinal in range(stateful_set["spec"]["replicas"]))
-        return [self._pod(name, stateful_set["status"]["updateRevision"]) for name in names]
+        return [self._fetch_pod(name, stateful_set["status"]["updateRevision"]) for name in names]
 
     def drop_rolling_update(self) -> None:
         """Clear the `rollingUpdate` defaults, which conflict with the OnDelete strategy.
 
         Helm 4 cannot remove a field that it has not set.
         """
-        self._ask("PATCH", self._path, {"spec": {"updateStrategy": {"rollingUpdate": None}}})
+        self._request("PATCH", self._path, {"spec": {"updateStrategy": {"rollingUpdate": None}}})
 
-    def remove(self, pod: Pod) -> None:
+    def remove_pod(self, pod: Pod) -> None:
         """Delete a pod so that the StatefulSet recreates it.
 
         A ready pod is evicted instead, so that the disruption budget prevents this upgrade and a
         node drain from stopping two pods at the same time.
         """
-        path = self._path_of(pod.name)
+        path = self._pod_path(pod.name)
         options = {"preconditions": {"uid": pod.uid}}
         if pod.is_ready:
             eviction = {
@@ -69,19 +69,19 @@ class StatefulSet(NamedTuple):
                 "kind": "Eviction",
                 "metadata": {"name": pod.name},
             }
-            self._ask("POST", f"{path}/eviction", {**eviction, "deleteOptions": options})
+            self._request("POST", f"{path}/eviction", {**eviction, "deleteOptions": options})
         else:
-            self._ask("DELETE", path, options)
+            self._request("DELETE", path, options)
 
     @property
     def _path(self) -> str:
         return f"/apis/apps/v1/namespaces/{self.namespace}/statefulsets/{self.name}"
 
-    def _path_of(self, pod: str) -> str:
+    def _pod_path(self, pod: str) -> str:
         return f"/api/v1/namespaces/{self.namespace}/pods/{pod}"
 
-    def _pod(self, name: str, revision: str) -> Pod:
-        pod = self._ask("GET", self._path_of(name))
+    def _fetch_pod(self, name: str, revision: str) -> Pod:
+        pod = self._request("GET", self._pod_path(name))
         if pod is None or pod["metadata"].get("deletionTimestamp"):
             return Pod(name)
         metadata = pod["metadata"]
@@ -101,7 +101,7 @@ class StatefulSet(NamedTuple):
             is_ready=conditions.get("Ready") == "True",
         )
 
-    def _ask(self, method: str, path: str, body: object = None) -> Any:
+    def _request(self, method: str, path: str, body: object = None) -> Any:
         """Return the JSON response, or None if the object does not exist."""
         media_subtype = "merge-patch+json" if method == "PATCH" else "json"
         connection = self.connect()
@@ -115,7 +115,9 @@ class StatefulSet(NamedTuple):
             response = connection.getresponse()
             document = json.loads(response.read(BODY_BYTES_MAX))
         except (OSError, HTTPException, ValueError) as error:
-            raise Failure(f"The Kubernetes API is not responding ({error}).", TRY_LATER) from None
+            raise Failure(
+                f"The Kubernetes API is not responding ({error}).", EXIT_TEMPFAIL
+            ) from None
         finally:
             connection.close()
         if response.status < 300 or response.status == 404:
@@ -126,6 +128,6 @@ class StatefulSet(NamedTuple):
                 f"Kubernetes denied this job's request ({reason}). Helm revokes the job's "
                 "permissions when it times out. To continue, run `helm upgrade` again, with a "
                 "longer --timeout.",
-                NOT_ALLOWED,
+                EXIT_DENIED,
             )
-        raise Failure(f"Kubernetes reports: {reason}.", TRY_LATER)
+        raise Failure(f"Kubernetes reports: {reason}.", EXIT_TEMPFAIL)

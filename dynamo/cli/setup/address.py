@@ -13,7 +13,7 @@ import click
 
 from dynamo.client.node_list import is_loopback
 
-ELSEWHERE = (("192.0.2.1", 9), ("2001:db8::1", 9))
+ROUTE_PROBES = (("192.0.2.1", 9), ("2001:db8::1", 9))
 """Documentation addresses (RFC 5737, 3849), used to find the default route."""
 
 LOOPBACK = "127.0.0.1"
@@ -42,7 +42,7 @@ def choose_address(seeds: Sequence[str] = ()) -> str:
     """
     host, _, port = seeds[0].rpartition(":") if seeds else ("", "", "")
     seed = [(host.strip("[]"), int(port))] if host and port.isdecimal() else []
-    routed_address = next(filter(None, map(_source_address, (*seed, *ELSEWHERE))), "")
+    routed_address = next(filter(None, map(_source_address, (*seed, *ROUTE_PROBES))), "")
     addresses = [routed_address] if routed_address else list(_interface_addresses())
     if not addresses:
         click.echo(
@@ -101,6 +101,6 @@ def with_port(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def anywhere(address: str) -> str:
+def wildcard_address(address: str) -> str:
     """Return the wildcard address of the same family as `address`."""
     return "::" if ":" in address else "0.0.0.0"

@@ -12,24 +12,30 @@ from typing import TYPE_CHECKING
 import click
 
 from dynamo.cli.setup.address import check_address, choose_address
-from dynamo.cli.setup.local_node import CONF_HELP, SECRET, find_conf, load_conf, print_invitation
+from dynamo.cli.setup.local_node import (
+    CONF_HELP,
+    SECRET_VARIABLE,
+    find_conf,
+    load_conf,
+    print_invitation,
+)
 from dynamo.cli.setup.programs import start_command
-from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_list import is_loopback
 from dynamo.client.session import Session, confirm, with_yes
 from dynamo.runtime.paths import exists
-from dynamo.text.phrases import names
+from dynamo.text.phrases import render_names
 
 if TYPE_CHECKING:
     from dynamo.config import Config
 
-NOTICE_S = 10.0
+NOTICE_TIMEOUT_S = 10.0
 """The timeout for a running node to notice a restart request."""
 
-START_S = 120.0
+START_TIMEOUT_S = 120.0
 """The timeout for the node to restart."""
 
-KEYS_S = 30.0
+KEYS_TIMEOUT_S = 30.0
 """The timeout for the cluster to create its first access key and admin token."""
 
 
@@ -58,31 +64,35 @@ def command(ctx: click.Context, address: str | None, confs: tuple[str, ...], yes
     """
     session = ctx.ensure_object(Session)
     paths = confs or (find_conf(),)
-    environ = {name: value for name, value in os.environ.items() if name != SECRET}
+    environ = {name: value for name, value in os.environ.items() if name != SECRET_VARIABLE}
     configs = [load_conf(path, environ) for path in paths]
-    env_secret = os.environ.get(SECRET, "").strip()
+    env_secret = os.environ.get(SECRET_VARIABLE, "").strip()
     secret = _choose_secret(configs, env_secret)
     host = _choose_host(configs[0], address)
     other_members = _other_members(session, configs) if configs[0].cluster.accepts_open else []
     if other_members and not env_secret:
         confirm(
-            f"The cluster also has {names(other_members)}. You must run the command printed next "
-            "on each of them. Until then, nodes with the secret cannot communicate with those "
-            "without, and some requests fail. Continue?",
+            f"The cluster also has {render_names(other_members)}. You must run the command "
+            "printed next on each of them. Until then, nodes with the secret cannot "
+            "communicate with those without, and some requests fail. Continue?",
             yes,
         )
-    change_flags = _change(configs, host, secret)
+    change_flags = _rewrite_configs(configs, host, secret)
     configs = [load_conf(path, environ) for path in paths]
-    restart_flags = [_restart(session, config) for config in compress(configs, change_flags)]
+    restart_flags = [_restart_node(session, config) for config in compress(configs, change_flags)]
     if other_members and not env_secret:
-        click.echo(f"Now run this command on the machine of {names(other_members)}:", err=True)
-        click.echo(f"{SECRET}={quote(secret)} dynamo expand")
+        click.echo(
+            f"Now run this command on the machine of {render_names(other_members)}:", err=True
+        )
+        click.echo(f"{SECRET_VARIABLE}={quote(secret)} dynamo expand")
         return
     if restart_flags and all(restart_flags):
-        _wait(
-            session, lambda: len(_credentials(configs)) == 2, KEYS_S if not env_secret else NOTICE_S
+        _wait_until(
+            session,
+            lambda: len(_find_credentials(configs)) == 2,
+            KEYS_TIMEOUT_S if not env_secret else NOTICE_TIMEOUT_S,
         )
-    _tell(configs)
+    _print_next_steps(configs)
 
 
 def _choose_secret(configs: Sequence[Config], env_secret: str) -> str:
@@ -95,7 +105,7 @@ def _choose_secret(configs: Sequence[Config], env_secret: str) -> str:
     is_mixed = len({config.cluster.name for config in configs}) > 1
     if is_mixed or len(candidates) > 1:
         problem = "belong to several clusters" if is_mixed else "would have different secrets"
-        raise Failure(f"These nodes {problem}. Nothing was changed.", WRONG_USE)
+        raise Failure(f"These nodes {problem}. Nothing was changed.", EXIT_USAGE)
     accepted_secrets = [secret for config in configs for secret in config.cluster.secrets]
     if any(map(is_weak, (*candidates, *accepted_secrets))):
         raise Failure(
@@ -115,7 +125,7 @@ def _choose_host(config: Config, address: str | None) -> str:
         raise Failure(
             f"Other machines cannot reach {host}, so nothing was changed. Connect this machine to "
             "a network, or give its address with --address.",
-            WRONG_USE,
+            EXIT_USAGE,
         )
     return host
 
@@ -125,7 +135,9 @@ def _other_members(session: Session, configs: Sequence[Config]) -> list[str]:
     local_names = {config.node.name for config in configs}
     for config in configs:
         with suppress(OSError, Failure, KeyError):
-            response = session.client_of(str(config.advertise.api), NOTICE_S).look("/v1/cluster")
+            response = session.client_of(str(config.advertise.api), NOTICE_TIMEOUT_S).get_once(
+                "/v1/cluster"
+            )
             members = response.json()["members"]
             return [m["name"] for m in members if m["name"] not in local_names and m["partitions"]]
     addresses = {
@@ -138,7 +150,7 @@ def _other_members(session: Session, configs: Sequence[Config]) -> list[str]:
     )
 
 
-def _change(configs: Sequence[Config], host: str, secret: str) -> list[bool]:
+def _rewrite_configs(configs: Sequence[Config], host: str, secret: str) -> list[bool]:
     """Write the new configurations and the secret. Return whether each node changed."""
     from dynamo.config import ConfigError
     from dynamo.config.expansion import expanded_values, store_expansion
@@ -160,11 +172,11 @@ def _change(configs: Sequence[Config], host: str, secret: str) -> list[bool]:
     return change_flags
 
 
-def _restart(session: Session, config: Config) -> bool:
+def _restart_node(session: Session, config: Config) -> bool:
     """Restart a node with its new configuration. Return False if it was not restarted."""
     from dynamo.config import restart_request
-    from dynamo.config.seed_inquiry import ask_seeds, is_certified_by
-    from dynamo.kernel.wire.member_certificates import authority
+    from dynamo.config.seed_inquiry import is_certified_by, probe_seeds
+    from dynamo.kernel.wire.member_certificates import make_ca_certificate
 
     name = config.node.name
     folder = config.node.data_dir
@@ -174,18 +186,20 @@ def _restart(session: Session, config: Config) -> bool:
     local_addresses = [
         config.listen.cluster._replace(host={"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host))
     ]
-    if not ask_seeds([*local_addresses, config.advertise.cluster], cluster.name).is_running:
+    if not probe_seeds([*local_addresses, config.advertise.cluster], cluster.name).is_running:
         click.echo(
             f"{name} is not running. Start it as usual, or with:\n    {command_line}", err=True
         )
         return False
     with suppress(OSError):
         restart_request.request_restart(folder)
-        if _wait(session, lambda: not restart_request.is_restart_requested(folder), NOTICE_S):
+        if _wait_until(
+            session, lambda: not restart_request.is_restart_requested(folder), NOTICE_TIMEOUT_S
+        ):
             click.echo(f"{name} is restarting.", err=True)
-            trusted_ca = authority(cluster.secrets[0], cluster.name)
-            if cluster.tls.cert or _wait(
-                session, lambda: is_certified_by(local_addresses, trusted_ca), START_S
+            trusted_ca = make_ca_certificate(cluster.secrets[0], cluster.name)
+            if cluster.tls.cert or _wait_until(
+                session, lambda: is_certified_by(local_addresses, trusted_ca), START_TIMEOUT_S
             ):
                 return True
             raise Failure(
@@ -197,7 +211,7 @@ def _restart(session: Session, config: Config) -> bool:
     return False
 
 
-def _wait(session: Session, is_done: Callable[[], bool], timeout_s: float) -> bool:
+def _wait_until(session: Session, is_done: Callable[[], bool], timeout_s: float) -> bool:
     """Poll until `is_done()`. Return False on timeout."""
     deadline = session.timing.now() + timeout_s
     while not is_done():
@@ -207,31 +221,31 @@ def _wait(session: Session, is_done: Callable[[], bool], timeout_s: float) -> bo
     return True
 
 
-def _credentials(configs: Sequence[Config]) -> dict[str, str]:
+def _find_credentials(configs: Sequence[Config]) -> dict[str, str]:
     """Map environment variables to shell expressions that read the nodes' credential files."""
     from dynamo.config.secret_folder import SecretFolder
-    from dynamo.config.suggested_commands import credential
+    from dynamo.config.suggested_commands import format_credential
 
     expressions = {}
     for config in configs:
         for variable, name in (("DYNAMO_KEY", "first_key"), ("DYNAMO_ADMIN_TOKEN", "admin")):
-            if exists(file := SecretFolder(config.node.data_dir).where / name):
-                expressions[variable] = credential("", file)
+            if exists(file := SecretFolder(config.node.data_dir).path / name):
+                expressions[variable] = format_credential("", file)
     return expressions
 
 
-def _tell(configs: Sequence[Config]) -> None:
+def _print_next_steps(configs: Sequence[Config]) -> None:
     """Print how to log in, and how to add a node."""
     from dynamo.config.first_start import Preparation
-    from dynamo.config.suggested_commands import login
+    from dynamo.config.suggested_commands import format_login_command
 
     config = configs[0]
     preparation = Preparation(config, () if config.tls.cert else config.cluster.secrets)
-    if credentials := _credentials(configs):
+    if credentials := _find_credentials(configs):
         click.echo("Clients need a key. Log in with:", err=True)
         *leading_names, last_name = credentials
         assignments = [f"{variable}={credentials[variable]}" for variable in leading_names]
-        login_command = login(preparation, last_name, credentials[last_name])
+        login_command = format_login_command(preparation, last_name, credentials[last_name])
         click.echo(f"    {' '.join([*assignments, login_command])}", err=True)
     if len(credentials) < 2:
         click.echo(

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from dynamo.cli.setup.address import anywhere, check_address, choose_address, with_port
-from dynamo.cli.setup.local_node import CONF, SECRET, remember_conf
+from dynamo.cli.setup.address import check_address, choose_address, wildcard_address, with_port
+from dynamo.cli.setup.local_node import CONF_NAME, SECRET_VARIABLE, remember_conf
 from dynamo.cli.setup.programs import run_node, start_command
 from dynamo.cli.setup.unit import processes_option
-from dynamo.client.failure import WRONG_USE, Failure
-from dynamo.client.login import read_piped
+from dynamo.client.failure import EXIT_USAGE, Failure
+from dynamo.client.login import read_piped_line
 from dynamo.client.node_list import is_loopback
 from dynamo.runtime.atomic_file import replace_file
 from dynamo.runtime.paths import exists
@@ -26,18 +26,18 @@ if TYPE_CHECKING:
     from dynamo.config import Config
 
 PORTS = {"api": 8001, "cluster": 7001, "s3": 9001}
-SET_ELSEWHERE = (
+CLUSTER_VARIABLES = (
     "DYNAMO_CLUSTER_NAME",
     "DYNAMO_CLUSTER_SEEDS",
     "DYNAMO_JOIN",
-    f"{SECRET}_FILE",
-    f"{SECRET}S",
+    f"{SECRET_VARIABLE}_FILE",
+    f"{SECRET_VARIABLE}S",
 )
 """Environment variables that can override which cluster the node belongs to."""
 
 REBUILD_AFTER = "1h"
 
-HEAD = "# `dynamo init` has written this. All other settings have their defaults.\n"
+FILE_HEADER = "# `dynamo init` has written this. All other settings have their defaults.\n"
 
 
 @click.command()
@@ -68,7 +68,9 @@ HEAD = "# `dynamo init` has written this. All other settings have their defaults
     metavar="KEY=VALUE",
     help="Any other setting of a node, such as node.zone=rack2.",
 )
-@click.option("--conf", default=CONF, show_default=True, help="The configuration file to write.")
+@click.option(
+    "--conf", default=CONF_NAME, show_default=True, help="The configuration file to write."
+)
 @click.option("--no-start", is_flag=True, help="Write the configuration without starting the node.")
 def command(
     seeds: tuple[str, ...],
@@ -101,15 +103,15 @@ def command(
     name_setting = () if cluster is None else (f"cluster.name={cluster}",)
     process_setting = () if processes is None else (f"node.processes={processes}",)
     try:
-        values = _values(seeds, name, address, (*name_setting, *process_setting, *settings))
+        values = _build_settings(seeds, name, address, (*name_setting, *process_setting, *settings))
         if not is_loopback(address):
             _add_advertised(conf, values, address, is_detected)
         if name is None:
             _avoid_name_clash(conf, values, address)
         _enable_rebuilds(conf, values)
-        config = _configure(conf, values)
+        config = _write_config(conf, values)
     except ConfigError as error:
-        raise Failure(": ".join(filter(None, (error.key, error.problem))), WRONG_USE) from None
+        raise Failure(": ".join(filter(None, (error.key, error.problem))), EXIT_USAGE) from None
     except OSError as error:
         raise Failure(f"{error.filename or conf} cannot be written: {error.strerror}.") from None
     remember_conf(conf)
@@ -122,7 +124,9 @@ def command(
     )
     if not no_start:
         click.echo("Starting the node. Press Ctrl-C to stop it.", err=True)
-        os.environ.pop(SECRET, None)  # The node reads it from the file, as it will next time.
+        os.environ.pop(
+            SECRET_VARIABLE, None
+        )  # The node reads it from the file, as it will next time.
         run_node(conf)
 
 
@@ -131,14 +135,14 @@ def _add_advertised(conf: str, values: dict[str, Any], address: str, is_detected
 
     A port that is bound to one interface has that interface's address instead of a detected one.
     """
-    from dynamo.config.yaml_file import resolve
+    from dynamo.config.yaml_file import resolve_config
 
     user_addresses = values.get("advertise", {})
     default_addresses = {
         key: with_port(address, port) for key, port in PORTS.items() if values["listen"][key]
     }
     draft = {**values, "advertise": default_addresses | user_addresses}
-    config = resolve(draft, os.environ, Path(conf).absolute().parent, socket.gethostname())
+    config = resolve_config(draft, os.environ, Path(conf).absolute().parent, socket.gethostname())
     derived_addresses = {}
     for key in PORTS:
         if listener := getattr(config.listen, key):
@@ -153,9 +157,9 @@ def _avoid_name_clash(conf: str, values: dict[str, Any], address: str) -> None:
     """Append the address to a new node's name if a seed has the same host name, as clones do."""
     from dynamo.config.first_start import other_seeds
     from dynamo.config.seed_inquiry import has_seed_named
-    from dynamo.config.yaml_file import resolve
+    from dynamo.config.yaml_file import resolve_config
 
-    config = resolve(values, os.environ, Path(conf).absolute().parent, socket.gethostname())
+    config = resolve_config(values, os.environ, Path(conf).absolute().parent, socket.gethostname())
     name = config.node.name
     is_new = name == socket.gethostname() and not exists(config.node.data_dir / "store")
     if is_new and has_seed_named(other_seeds(config), name):
@@ -166,32 +170,36 @@ def _avoid_name_clash(conf: str, values: dict[str, Any], address: str) -> None:
 def _enable_rebuilds(conf: str, values: dict[str, Any]) -> None:
     """Turn automatic rebuilds on for a new cluster. `dynamo invite` passes the setting on."""
     from dynamo.config.first_start import other_seeds
-    from dynamo.config.yaml_file import resolve
+    from dynamo.config.yaml_file import resolve_config
 
-    config = resolve(values, os.environ, Path(conf).absolute().parent, socket.gethostname())
+    config = resolve_config(values, os.environ, Path(conf).absolute().parent, socket.gethostname())
     if not (other_seeds(config) or exists(config.node.data_dir / "store")):
         values.setdefault("repair", {}).setdefault("rebuild_after", REBUILD_AFTER)
 
 
-def _configure(conf: str, values: dict[str, Any]) -> Config:
+def _write_config(conf: str, values: dict[str, Any]) -> Config:
     """Write the configuration file and the secret. On error, remove the configuration again."""
-    from dynamo.config.environment import only_used
+    from dynamo.config.environment import referenced_variables
     from dynamo.config.secret_files import has_secrets
     from dynamo.config.secret_folder import SecretFolder
-    from dynamo.config.yaml_file import load, resolve
-    from dynamo.config.yaml_text import write_text
+    from dynamo.config.yaml_file import load, resolve_config
+    from dynamo.config.yaml_text import dump_yaml
 
     path = Path(conf).absolute()
-    config = resolve(values, os.environ, path.parent, socket.gethostname())
+    config = resolve_config(values, os.environ, path.parent, socket.gethostname())
     is_named = "name" in values.get("cluster", {})
-    name, secret = _name_and_secret(config, is_named)
+    name, secret = _choose_name_and_secret(config, is_named)
     if name != config.cluster.name:
         values.setdefault("cluster", {})["name"] = name
     path.parent.mkdir(parents=True, exist_ok=True)
     path.touch(0o600 if has_secrets(values) else 0o666, exist_ok=False)
     try:
-        replace_file(path, (HEAD + write_text(values)).encode(), mode=path.stat().st_mode & 0o777)
-        config = load(conf, host_name=socket.gethostname(), environ=only_used(values, os.environ))
+        replace_file(
+            path, (FILE_HEADER + dump_yaml(values)).encode(), mode=path.stat().st_mode & 0o777
+        )
+        config = load(
+            conf, host_name=socket.gethostname(), environ=referenced_variables(values, os.environ)
+        )
         if secret:
             _store_secret(config, secret)
         if "name" in values.get("cluster", {}) and not exists(config.node.data_dir / "store"):
@@ -202,13 +210,13 @@ def _configure(conf: str, values: dict[str, Any]) -> Config:
     return config
 
 
-def _name_and_secret(config: Config, is_named: bool) -> tuple[str, str]:
+def _choose_name_and_secret(config: Config, is_named: bool) -> tuple[str, str]:
     """Return the cluster name, and the secret to store ("" for none).
 
     A new cluster gets a generated name, unless the user supplies the secret. In that case all nodes
     may be configured before any is running, so they keep the default name.
     """
-    from dynamo.config.cluster_name import ask_name, derive_name
+    from dynamo.config.cluster_name import derive_name, discover_name
     from dynamo.config.first_start import other_seeds
     from dynamo.config.secret_files import read_secrets
     from dynamo.config.secret_folder import SecretFolder, new_secret
@@ -217,24 +225,24 @@ def _name_and_secret(config: Config, is_named: bool) -> tuple[str, str]:
     seeds = other_seeds(config)
     folder = config.node.data_dir
     has_config_secret = bool(config.cluster.secret or config.cluster.secret_file)
-    secret = "" if has_config_secret else os.environ.get(SECRET, "").strip()
+    secret = "" if has_config_secret else os.environ.get(SECRET_VARIABLE, "").strip()
     is_local = config.listen.cluster.is_loopback
     has_store = exists(folder / "store")
-    seed_cluster_name = ask_name(seeds, "") if not (has_config_secret or secret) else None
+    seed_cluster_name = discover_name(seeds, "") if not (has_config_secret or secret) else None
     # A cluster on one machine needs no secret.
     if (
         seeds
         and not (has_config_secret or secret or is_local)
         and (not seed_cluster_name or (is_named and seed_cluster_name != name))
     ):
-        secret = _ask_for_secret()
-    if is_named or any(os.environ.get(variable) for variable in SET_ELSEWHERE):
+        secret = _prompt_for_secret()
+    if is_named or any(os.environ.get(variable) for variable in CLUSTER_VARIABLES):
         return name, secret
     if has_store:
         return str(SecretFolder(folder).read("name") or name), secret
     if has_config_secret or secret:
         effective_secret = secret or next(iter(read_secrets(config).cluster.secrets), "")
-        return ask_name(seeds, effective_secret) or name, secret
+        return discover_name(seeds, effective_secret) or name, secret
     if seed_cluster_name or is_local:
         return seed_cluster_name or derive_name(socket.gethostname()), ""
     cluster_secret = (exists(folder) and SecretFolder(folder).read("cluster")) or new_secret(
@@ -253,13 +261,13 @@ def _store_secret(config: Config, secret: str) -> None:
 
     folder = SecretFolder(config.node.data_dir)
     if folder.read("cluster") not in (None, secret):
-        backup_paths = (folder.where / f"cluster.{number}" for number in count(1))
-        backup_path = (folder.where / "cluster").rename(next(filterfalse(exists, backup_paths)))
+        backup_paths = (folder.path / f"cluster.{number}" for number in count(1))
+        backup_path = (folder.path / "cluster").rename(next(filterfalse(exists, backup_paths)))
         click.echo(f"This node had another secret. It is now in {backup_path}.", err=True)
     folder.write("cluster", f"{secret}\n")
 
 
-def _values(
+def _build_settings(
     seeds: tuple[str, ...], name: str | None, address: str, settings: tuple[str, ...]
 ) -> dict[str, Any]:
     """Return the content of the configuration file."""
@@ -267,7 +275,7 @@ def _values(
     from dynamo.config.variables import as_template
     from dynamo.config.yaml_text import read_value
 
-    listen_host = address if is_loopback(address) else anywhere(address)
+    listen_host = address if is_loopback(address) else wildcard_address(address)
     values: dict[str, Any] = {
         "node": {"name": as_template(name or "") or socket.gethostname()},
         "listen": {key: with_port(listen_host, port) for key, port in PORTS.items()},
@@ -290,16 +298,16 @@ def _values(
     return values
 
 
-def _ask_for_secret() -> str:
+def _prompt_for_secret() -> str:
     """Return the secret of the cluster that the node joins."""
     if sys.stdin.isatty():
         prompt = "Secret of the cluster (`dynamo invite` on one of its nodes prints it)"
         return str(click.prompt(prompt, hide_input=True, err=True))
-    line = read_piped()
+    line = read_piped_line()
     if not line:
         raise Failure(
             "To join, a node needs the secret of the cluster. `dynamo invite` on one of its "
             "nodes prints the whole command.",
-            WRONG_USE,
+            EXIT_USAGE,
         )
     return line

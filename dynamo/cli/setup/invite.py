@@ -22,7 +22,7 @@ def command(conf: str | None) -> None:
     # Imported lazily to keep startup fast.
     import msgspec
 
-    from dynamo.config.seed_inquiry import allows_anonymous_access, ask_seeds
+    from dynamo.config.seed_inquiry import allows_anonymous_access, probe_seeds
 
     path = conf or find_conf()
     config = load_conf(path, os.environ)
@@ -36,7 +36,7 @@ def command(conf: str | None) -> None:
             )
     if not config.cluster.secret:
         # The node may have got its secret from a variable that this shell does not have.
-        if not ask_seeds([config.advertise.cluster], config.cluster.name).has_no_secret:
+        if not probe_seeds([config.advertise.cluster], config.cluster.name).has_no_secret:
             raise Failure(
                 f"Neither {path} nor {config.node.data_dir} has the secret of the cluster, and "
                 "the node does not respond without one. Start the node, and run this command as "

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import click
 
 from dynamo.cli.setup.unit import DEFAULT_CONF
-from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.known_members import member_cache_file
 from dynamo.runtime.atomic_file import replace_file
 from dynamo.runtime.paths import exists
@@ -22,12 +22,12 @@ from dynamo.runtime.paths import exists
 if TYPE_CHECKING:
     from dynamo.config import Config
 
-CONF = "node.yaml"
-SECRET = "DYNAMO_CLUSTER_SECRET"
-ADMIN_TOKEN = "DYNAMO_ADMIN_TOKEN"
+CONF_NAME = "node.yaml"
+SECRET_VARIABLE = "DYNAMO_CLUSTER_SECRET"
+ADMIN_TOKEN_VARIABLE = "DYNAMO_ADMIN_TOKEN"
 CONF_HELP = (
-    f"The local node's configuration file. Defaults to {CONF}, {DEFAULT_CONF}, or the file last "
-    "written by `dynamo init`."
+    f"The local node's configuration file. Defaults to {CONF_NAME}, {DEFAULT_CONF}, or the "
+    "file last written by `dynamo init`."
 )
 
 
@@ -47,7 +47,7 @@ def remember_conf(path: str) -> None:
 
 def find_conf() -> str:
     """Return the configuration of this machine's node. Raise `Failure` if there is none."""
-    paths = [CONF, DEFAULT_CONF]
+    paths = [CONF_NAME, DEFAULT_CONF]
     with suppress(OSError):
         if state_file := _last_conf_file():
             paths.append(os.fsdecode(state_file.read_bytes()))
@@ -56,7 +56,7 @@ def find_conf() -> str:
         raise Failure(
             "Specify the configuration of this machine's node with --conf. If it has no node "
             "yet, `dynamo init` starts one.",
-            WRONG_USE,
+            EXIT_USAGE,
         )
     return path
 
@@ -79,22 +79,22 @@ def print_invitation(config: Config, introduction: str = "") -> None:
     """Print the command that adds a node, after its prerequisites and the `introduction`."""
     from msgspec.structs import replace
 
-    from dynamo.config.suggested_commands import invitation, list_manual_steps
+    from dynamo.config.suggested_commands import format_invite_command, list_manual_steps
 
     notes = list(list_manual_steps(config))
     if source := _install_source():
         command = f"pipx install {quote(source)}"
         notes.insert(0, f"If the other machine lacks dynamo, install it there:  {command}")
-    if os.environ.get(ADMIN_TOKEN):
+    if os.environ.get(ADMIN_TOKEN_VARIABLE):
         # It may only be this shell's login. In a configuration, it would survive its rotation.
         config = replace(config, cluster=replace(config.cluster, admin_token=None))
         notes.append(
-            f"The command omits {ADMIN_TOKEN}. If your nodes set cluster.admin_token, add "
+            f"The command omits {ADMIN_TOKEN_VARIABLE}. If your nodes set cluster.admin_token, add "
             "--set cluster.admin_token=TOKEN."
         )
     for note in filter(None, (*notes, introduction)):
         click.echo(note, err=True)
-    click.echo(invitation(config))
+    click.echo(format_invite_command(config))
 
 
 def _install_source() -> str:

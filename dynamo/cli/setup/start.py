@@ -10,7 +10,7 @@ import click
 
 from dynamo.cli.setup.local_node import CONF_HELP, find_conf
 from dynamo.cli.setup.programs import run_node
-from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.failure import EXIT_USAGE, Failure
 
 UNIT_FILE = "/etc/systemd/system/dynamo.service"
 
@@ -42,5 +42,5 @@ def _refuse_service(conf: str) -> None:
             raise Failure(
                 f"The node of {conf} is a systemd service. Start it with:\n    systemctl start "
                 "dynamo\nTo run it in the foreground anyway, specify the file with --conf.",
-                WRONG_USE,
+                EXIT_USAGE,
             )

@@ -101,7 +101,7 @@ def command(conf: str, processes: str | None) -> None:
     options = list_twistd_arguments(conf)
     if twistd is None:
         raise Failure("This installation lacks twistd. Install dynamo into a virtual environment.")
-    command_line = " ".join(_quoted(word) for word in (twistd, *options))
+    command_line = " ".join(_quote_for_systemd(word) for word in (twistd, *options))
     environment_line = f"Environment=DYNAMO_NODE_PROCESSES={processes}\n" if processes else ""
     user = STATIC_USER if _needs_static_user() else DYNAMIC_USER
     click.echo(
@@ -116,7 +116,9 @@ def command(conf: str, processes: str | None) -> None:
     )
     if user == STATIC_USER and not _has_user():
         click.echo(f"Create the user of the service before you start it: {ADD_USER}", err=True)
-    private_folder = _closed_folder(twistd) or _closed_folder(os.path.realpath(sys.executable))
+    private_folder = _find_private_ancestor(twistd) or _find_private_ancestor(
+        os.path.realpath(sys.executable)
+    )
     if private_folder:
         click.echo(
             f"The service runs as a separate user, which cannot read {private_folder}. Install "
@@ -132,10 +134,10 @@ def _needs_static_user() -> bool:
     """
     if os.path.islink(DATA_DIR):
         return not os.readlink(DATA_DIR).endswith("private/dynamo")
-    return _has_user() or any(map(_mounts_data_dir, MOUNT_TABLES))
+    return _has_user() or any(map(_has_data_dir_mount, MOUNT_TABLES))
 
 
-def _mounts_data_dir(table: str) -> bool:
+def _has_data_dir_mount(table: str) -> bool:
     with suppress(OSError), open(table, errors="replace") as lines:
         rows = (line.partition("#")[0].split() for line in lines)
         return any(len(row) > 1 and row[1].rstrip("/") == DATA_DIR for row in rows)
@@ -146,7 +148,7 @@ def _has_user() -> bool:
     return os.path.expanduser(f"~{USER}") != f"~{USER}"
 
 
-def _quoted(path: str) -> str:
+def _quote_for_systemd(path: str) -> str:
     """Quote a path for a systemd unit file."""
     path = path.replace("%", "%%").replace("$", "$$")
     if path.isprintable() and not any(c in path for c in " '\"\\"):
@@ -154,7 +156,7 @@ def _quoted(path: str) -> str:
     return '"' + path.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
-def _closed_folder(path: str) -> str:
+def _find_private_ancestor(path: str) -> str:
     """Return the outermost ancestor of `path` that other users cannot enter, or ""."""
     outermost_folder = ""
     while path != "/":

@@ -12,11 +12,11 @@ from msgspec.structs import replace
 
 from dynamo.features.access.keys_api import KeyJson, KeysApi
 from dynamo.features.access.permissions import RequestAccess, access_of
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.site import ApiRoutes
-from dynamo.rest.parameters import NO_PARAMETERS, Moment, read_query
+from dynamo.rest.parameters import NO_PARAMETERS, Timestamp, read_query
 from dynamo.text.timestamps import timestamp
 
 NODES_MAX = 16
@@ -27,7 +27,7 @@ class _TemporarySession(msgspec.Struct):
     """The holder and the expiry of temporary credentials."""
 
     subject: str
-    expires: Moment
+    expires: Timestamp
     issuer: str | None
     """The URL of the issuer that has confirmed `subject`. Without one, the client chose it."""
 
@@ -67,8 +67,8 @@ class AccessApi:
     app = ApiRoutes()
 
     @app.route("/v1/access", methods=["GET"])
-    @describe("Keys", needs="identity", answers={200: _Access})
-    def get_access(self, request: Request) -> Answer:
+    @describe("Keys", needs="identity", responses={200: _Access})
+    def get_access(self, request: Request) -> HttpResponse:
         """Check a credential, and get the addresses of other nodes.
 
         Anonymous requests are allowed. An invalid or revoked credential is rejected.
@@ -89,7 +89,7 @@ class AccessApi:
             content.session = _TemporarySession(
                 client.subject, expires, client.issuer or None, client.display_name or None
             )
-        return json_answer(content, headers=[(b"Cache-Control", b"no-store")])
+        return json_response(content, headers=[(b"Cache-Control", b"no-store")])
 
     def _describe_key(self, client: RequestAccess) -> KeyJson:
         """Omit the key's authors, and the permissions of which a session policy leaves a part."""

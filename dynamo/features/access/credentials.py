@@ -42,7 +42,7 @@ PARAMETERS_MAX = 64
 
 
 class SessionVerifier(Protocol):
-    """Implemented by `dynamo.features.identity.sessions.Sessions`."""
+    """Implemented by `dynamo.features.identity.sessions.SessionManager`."""
 
     def verify(self, session_id: str, token: str, now: float) -> tuple[VerifiedSession, str]:
         """Return a session and its secret. Raise `AccessDenied` unless it is valid at `now`."""
@@ -57,7 +57,7 @@ class FormSignature(msgspec.Struct, frozen=True):
     """Returns the expected value for a secret."""
 
     version: str
-    made: float | None = None
+    signed_at: float | None = None
     """Signing time in seconds since the epoch, or None if unknown."""
 
 
@@ -101,7 +101,7 @@ class WrongSignature(AccessDenied):
             f"{changed_parts}.",
         )
         texts = signature.describe(line).items()
-        self.signed = {name: text.decode("utf-8", "replace") for name, text in texts}
+        self.signed_texts = {name: text.decode("utf-8", "replace") for name, text in texts}
         """The server's StringToSign and CanonicalRequest, for the error response."""
 
 
@@ -155,11 +155,11 @@ class Credentials:
         if signature is not None:
             if signature.key_id not in self.keys.table.keys and self._is_session(signature.key_id):
                 client = self.open_session(signature.key_id, _session_token_of(request))
-                if not signature.is_made_with(client.secret, line):
+                if not signature.is_signed_with(client.secret, line):
                     raise WrongSignature(signature, line)
                 return msgspec.structs.replace(client, signature=signature)
             for secret in self.keys.secrets_of(signature.key_id, now):
-                if signature.is_made_with(secret, line):
+                if signature.is_signed_with(secret, line):
                     return Principal("key", signature.key_id, signature, secret)
             raise WrongSignature(signature, line)
         scheme, _, credential = head.fields.get(b"authorization", b"").partition(b" ")
@@ -168,9 +168,9 @@ class Credentials:
         if not self.trusts_network:
             _require_privacy(request)
         if scheme.lower() == b"bearer":
-            return self._by_token(decode_credential(credential.strip()), request)
+            return self._authenticate_bearer(decode_credential(credential.strip()), request)
         if scheme.lower() == b"basic":
-            return self._by_password(credential.strip(), request)
+            return self._authenticate_basic(credential.strip(), request)
         raise AccessDenied(
             "bad_credentials",
             "Unsupported Authorization scheme. Use AWS Signature Version 4, a Bearer token, or "
@@ -190,7 +190,7 @@ class Credentials:
             "key" if session.key_id else "admin", session.key_id, None, secret, session, token
         )
 
-    def require_kept(self, client: Principal, request: Request) -> None:
+    def require_unrevoked(self, client: Principal, request: Request) -> None:
         """Raise `AccessDenied` if a permanent key or token was revoked during the request.
 
         Expiry during the request is ignored.
@@ -201,7 +201,7 @@ class Credentials:
         elif client is ADMIN:
             self.identify(request)
 
-    def check(self, signature: FormSignature, session_token: str) -> Principal:
+    def authenticate_form(self, signature: FormSignature, session_token: str) -> Principal:
         """Authenticate a POST upload, or raise `AccessDenied`."""
         if self._is_session(signature.key_id):
             candidates = [self.open_session(signature.key_id, session_token)]
@@ -227,23 +227,23 @@ class Credentials:
     def _is_session(self, key_id: str) -> bool:
         return key_id not in self.keys.table.keys and SESSION_ID.fullmatch(key_id) is not None
 
-    def _by_session(self, session_id: str, password: str, request: Request) -> Principal:
+    def _authenticate_session(self, session_id: str, password: str, request: Request) -> Principal:
         secret, _, token = password.partition(".")
         client = self.open_session(session_id, token or _session_token_of(request))
-        if not _equal(secret, client.secret):
+        if not _secrets_match(secret, client.secret):
             raise _wrong_secret(session_id)
         return client
 
-    def _by_token(self, token: str, request: Request) -> Principal:
+    def _authenticate_bearer(self, token: str, request: Request) -> Principal:
         key_id, dot, secret = token.partition(".")
         if dot and key_id.startswith(KEY_ID_PREFIX) and key_id in self.keys.table.keys:
-            return self._by_key(key_id, secret)
+            return self._authenticate_key(key_id, secret)
         if client := self._find_token(token) or self._find_key(token, "."):
             return client
         if self._is_session(key_id):
-            return self._by_session(key_id, secret, request)
+            return self._authenticate_session(key_id, secret, request)
         if dot and (key_id.startswith(KEY_ID_PREFIX) or not self.keys.buckets.view.joined):
-            return self._by_key(key_id, secret)
+            return self._authenticate_key(key_id, secret)
         if mistake := find_mistake(token):
             raise AccessDenied("wrong_token", f"The key or token is wrong. {mistake}")
         if dot:  # Generated tokens contain no dot.
@@ -251,7 +251,7 @@ class Credentials:
             raise AccessDenied("wrong_token", message)
         raise AccessDenied("wrong_token", "The token is wrong.")
 
-    def _by_password(self, credential: bytes, request: Request) -> Principal:
+    def _authenticate_basic(self, credential: bytes, request: Request) -> Principal:
         try:
             user_password = base64.b64decode(credential, validate=True).decode()
         except (binascii.Error, UnicodeDecodeError):
@@ -259,15 +259,15 @@ class Credentials:
         user, _, password = user_password.partition(":")
         if user == "admin":  # A key may have this id too.
             client = self._find_token(password) or self._find_key(user_password, ":")
-            return client or self._by_token(password, request)
+            return client or self._authenticate_bearer(password, request)
         if self._is_session(user):
-            return self._by_session(user, password, request)
-        return self._find_key(user_password, ":") or self._by_key(user, password)
+            return self._authenticate_session(user, password, request)
+        return self._find_key(user_password, ":") or self._authenticate_key(user, password)
 
     def _find_token(self, token: str) -> Principal | None:
-        if self.keys.is_admin_token(token) or _equal(token, self.admin_token):
+        if self.keys.is_admin_token(token) or _secrets_match(token, self.admin_token):
             return ADMIN
-        return METRICS if _equal(token, self.metrics_token) else None
+        return METRICS if _secrets_match(token, self.metrics_token) else None
 
     def _find_key(self, credential: str, separator: str) -> Principal | None:
         """Authenticate a key ID and secret joined by a separator, which may also occur in either.
@@ -278,16 +278,16 @@ class Credentials:
         for key_id, secret in _candidate_splits(credential, separator):
             if key_id in self.keys.table.keys:
                 try:
-                    return self._by_key(key_id, secret)
+                    return self._authenticate_key(key_id, secret)
                 except AccessDenied as error:
                     refusal = error
         if refusal is not None:
             raise refusal
         return None
 
-    def _by_key(self, key_id: str, secret: str) -> Principal:
+    def _authenticate_key(self, key_id: str, secret: str) -> Principal:
         if not any(
-            _equal(secret, valid_secret)
+            _secrets_match(secret, valid_secret)
             for valid_secret in self.keys.secrets_of(key_id, self.wall_clock())
         ):
             raise _wrong_secret(key_id)
@@ -321,5 +321,5 @@ def _require_privacy(request: Request) -> None:
     )
 
 
-def _equal(candidate: str, expected: str | None) -> bool:
+def _secrets_match(candidate: str, expected: str | None) -> bool:
     return expected is not None and hmac.compare_digest(candidate.encode(), expected.encode())

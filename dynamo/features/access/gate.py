@@ -10,8 +10,13 @@ from msgspec.structs import replace
 
 from dynamo.errors import AccessDenied, DynamoError, NoSuchBucket
 from dynamo.features.access.credentials import NOBODY, Credentials, Principal
-from dynamo.features.access.key_limits import admit
-from dynamo.features.access.limited_access import REST_ACTIONS, AccessState, LimitedAccess, denial
+from dynamo.features.access.key_limits import enforce_key_limits
+from dynamo.features.access.limited_access import (
+    REST_ACTIONS,
+    AccessState,
+    LimitedAccess,
+    denial_error,
+)
 from dynamo.features.access.request_values import read_rest_arguments
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.http.request import Request
@@ -20,7 +25,7 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.storage.bucket_table import BucketTable
 
-_ASK_FOR_PASSWORD = (b"WWW-Authenticate", b'Basic realm="dynamo", charset="UTF-8"')
+_BASIC_CHALLENGE = (b"WWW-Authenticate", b'Basic realm="dynamo", charset="UTF-8"')
 
 
 @attrs.define(eq=False)
@@ -44,18 +49,20 @@ class AccessGate:
         if permission == "nothing":
             return None
         if permission == "greeting":
-            request.access = LimitedAccess(self.state, self._known_client(request), request)
+            request.access = LimitedAccess(
+                self.state, self._identify_or_anonymous(request), request
+            )
             return None
-        if self.view.may_lack_metadata():
-            return self._check_later(request, arguments)
-        pending_check = self._check_now(request, arguments)
+        if self.view.may_have_missed_metadata():
+            return self._check_after_sync(request, arguments)
+        pending_check = self._check_locally(request, arguments)
         if pending_check is None and "bucket" in arguments:
             bucket = decode_bucket(arguments["bucket"])
             if not self.buckets.get(bucket).exists:
-                return self._check_again(bucket, request, arguments)
+                return self._recheck_with_bucket(bucket, request, arguments)
         return pending_check
 
-    def _known_client(self, request: Request) -> Principal:
+    def _identify_or_anonymous(self, request: Request) -> Principal:
         """Authenticate a request, treating an invalid credential as anonymous."""
         try:
             return self.credentials.identify(request)
@@ -67,7 +74,7 @@ class AccessGate:
 
         `host_bucket` is the bucket in a virtual-hosted-style request.
         """
-        if self.view.may_lack_metadata():
+        if self.view.may_have_missed_metadata():
             await self.view.require_metadata()
         self.authenticate(request, host_bucket, s3_action).require_usable_key()
 
@@ -79,41 +86,43 @@ class AccessGate:
         try:
             client = self.credentials.identify(request, host_bucket)
             if client.key_id is not None:
-                admit(request, client.key_id, self.key_share)
+                enforce_key_limits(request, client.key_id, self.key_share)
             admitted_client = client
         finally:
             request.access = access = LimitedAccess(self.state, admitted_client, request, s3_action)
         return access
 
-    async def _check_later(self, request: Request, arguments: Mapping[str, str]) -> None:
+    async def _check_after_sync(self, request: Request, arguments: Mapping[str, str]) -> None:
         # An operator must be able to diagnose failing connections.
-        is_operator = self._known_client(request).kind in ("admin", "metrics")
+        is_operator = self._identify_or_anonymous(request).kind in ("admin", "metrics")
         await self.view.require_metadata(needs_tcp=is_operator)
-        if (pending_check := self._check_now(request, arguments)) is not None:
+        if (pending_check := self._check_locally(request, arguments)) is not None:
             await pending_check
         elif "bucket" in arguments:
             bucket = decode_bucket(arguments["bucket"])
-            await self._check_again(bucket, request, arguments)
+            await self._recheck_with_bucket(bucket, request, arguments)
 
-    async def _check_again(
+    async def _recheck_with_bucket(
         self, bucket: str, request: Request, arguments: Mapping[str, str]
     ) -> None:
         """Fetch a locally unknown bucket from other nodes, and authorize the request again."""
         with suppress(NoSuchBucket):
             await self.credentials.keys.buckets.find(bucket)
-            if (pending_check := self._check_now(request, arguments)) is not None:
+            if (pending_check := self._check_locally(request, arguments)) is not None:
                 await pending_check
 
-    def _check_now(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
+    def _check_locally(
+        self, request: Request, arguments: Mapping[str, str]
+    ) -> Awaitable[None] | None:
         """Authorize a request from local state. Return an awaitable if it needs a cluster read."""
         try:
-            pending_check = self._check(self.authenticate(request), request, arguments)
+            pending_check = self._check_permission(self.authenticate(request), request, arguments)
         except AccessDenied as error:
-            _ask_for_password(request, error)
+            _add_basic_challenge(request, error)
             raise
         return None if pending_check is None else _finish_check(request, pending_check)
 
-    def _check(
+    def _check_permission(
         self, access: LimitedAccess, request: Request, arguments: Mapping[str, str]
     ) -> Awaitable[None] | None:
         permission = request.description.needs
@@ -133,14 +142,16 @@ class AccessGate:
             access.require_create_bucket(decode_bucket(arguments["bucket"]))
         elif permission == "metrics":
             if client.kind not in ("admin", "metrics"):
-                raise denial(client, "read the metrics", "the admin token or the metrics token")
+                raise denial_error(
+                    client, "read the metrics", "the admin token or the metrics token"
+                )
         elif permission in ("any key", "signer"):
             if client.kind not in ("key", "admin"):
-                raise denial(client, "do this")
+                raise denial_error(client, "do this")
             if permission == "any key" and "bucket" not in arguments:
                 access.require_listing()
         elif permission not in ("form", "identity") and client.kind != "admin":
-            raise denial(client, "do this", "the admin token")
+            raise denial_error(client, "do this", "the admin token")
         return None
 
 
@@ -166,12 +177,12 @@ async def _finish_check(request: Request, pending_check: Awaitable[None]) -> Non
     try:
         await pending_check
     except AccessDenied as error:
-        _ask_for_password(request, error)
+        _add_basic_challenge(request, error)
         raise
 
 
-def _ask_for_password(request: Request, error: AccessDenied) -> None:
+def _add_basic_challenge(request: Request, error: AccessDenied) -> None:
     """Use status 401 where new credentials may help, because only then do browsers prompt."""
     if error.code != "access_denied" and request.description.is_for_browsers:
         error.http_status = 401
-        error.http_headers = (_ASK_FOR_PASSWORD,)
+        error.http_headers = (_BASIC_CHALLENGE,)

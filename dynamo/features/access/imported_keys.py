@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.errors import BucketExists
-from dynamo.features.access.keys import AccessKeys, KeyExists, NewKey, check_id
+from dynamo.features.access.keys import AccessKeys, KeyExists, NewKey, check_key_id
 from dynamo.features.access.rules.entries import KeyAuthor, KeyPolicy, StoredKey, key_entry_name
 from dynamo.features.access.rules.identity_policy import validate_policy
 
@@ -27,11 +27,11 @@ async def import_key(
     keys: AccessKeys, key: NewKey, expires_ms: int | None, policy: KeyPolicy, author: KeyAuthor
 ) -> ImportResult:
     """Create, update or re-enable a key. Raise `KeyExists` if an unrelated key has its id."""
-    check_id(key.id)
+    check_key_id(key.id)
     validate_policy(policy)
     keys.require_policies()
     sealed_secret = await keys.sealing.seal(key.id, keys.choose_secret(key.secret))
-    entry = await keys.buckets.latest(key_entry_name(key.id))
+    entry = await keys.buckets.read_latest(key_entry_name(key.id))
     if not entry.exists:
         if entry.generation:
             return ImportResult("revoked")

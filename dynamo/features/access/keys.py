@@ -23,13 +23,13 @@ from dynamo.errors import (
     CallersFault,
     NoSuchBucket,
     NotReady,
-    Replaced,
-    rejecting,
+    ResultReplaced,
+    marking_rejections,
 )
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,
-    FIRST,
+    FIRST_KEY_ENTRY,
     FORMER_ADMIN,
     NAME_BYTES_MAX,
     KeyAuthor,
@@ -118,7 +118,7 @@ class AccessKeys:
     _secrets: BoundedMap[bytes, str] = attrs.field(factory=lambda: BoundedMap(CACHED_SECRETS_MAX))
     """Cache of decrypted secrets, by ciphertext."""
 
-    _coming_first: NewKey | None = None
+    _pending_first_key: NewKey | None = None
     """Candidate for the cluster's first key. Kept for retries, because a failed attempt may still
     have replicated it."""
 
@@ -141,10 +141,10 @@ class AccessKeys:
         Idempotent for the same ID and secret. Raises `KeyExists`, `BadRequest` and `QuorumNotMet`.
         """
         if key_id is not None:
-            check_id(key_id)
+            check_key_id(key_id)
         new_key = NewKey(key_id or self._new_id(), self.choose_secret(secret))
-        with rejecting():
-            entry = await self.buckets.latest(key_entry_name(new_key.id))
+        with marking_rejections():
+            entry = await self.buckets.read_latest(key_entry_name(new_key.id))
         if entry.generation and not entry.exists:
             await self._disallow_all(new_key.id)  # The revocation may have been interrupted.
         key = StoredKey(name, b"", expires_ms, create_buckets, email, created_by=author)
@@ -169,7 +169,7 @@ class AccessKeys:
         """
         new_key = NewKey(key_id, self.choose_secret(secret))
         if old_until_ms:
-            self.require_upgrade("Key rotation with an overlap")
+            self.require_release_0_4("Key rotation with an overlap")
         is_proposed = False
 
         def edit(key: StoredKey) -> StoredKey:
@@ -187,7 +187,7 @@ class AccessKeys:
                 old_secret_by=key.old_secret_by if is_repeated else key.rotated_by,
             )
 
-        with rejecting(unless=lambda: is_proposed):
+        with marking_rejections(unless=lambda: is_proposed):
             sealed_secret = await self.sealing.seal(new_key.id, new_key.secret)
             await self.change(key_id, edit)
         return new_key
@@ -215,11 +215,11 @@ class AccessKeys:
             raise NoSuchKey(key_id) from None
 
     def require_policies(self) -> None:
-        """Raise `NotOffered` unless all members support identity policies."""
+        """Raise `UnsupportedFeature` unless all members support identity policies."""
         self.buckets.require_version(IDENTITY_POLICIES, "Identity policies need release 0.5")
 
-    def require_upgrade(self, feature: str) -> None:
-        """Raise `NotOffered` for `feature` unless all members run 0.4 or later."""
+    def require_release_0_4(self, feature: str) -> None:
+        """Raise `UnsupportedFeature` for `feature` unless all members run 0.4 or later."""
         self.buckets.require_version(DEDUPLICATED_RETRIES, f"{feature} needs release 0.4")
 
     def _new_id(self) -> str:
@@ -229,7 +229,7 @@ class AccessKeys:
         """Validate and return a user-supplied secret, or generate one if none was supplied."""
         if secret is not None and not is_key_secret(secret):
             raise BadRequest("bad_parameter", f"The secret of a key is {SECRET_RULE}.")
-        return secret or _token(self.random_bytes(32))
+        return secret or _encode_token(self.random_bytes(32))
 
     async def create(self, new_key: NewKey, key: StoredKey) -> None:
         """Encrypt a new key's secret and store the key. Raise `BucketExists` if its ID is taken."""
@@ -237,31 +237,31 @@ class AccessKeys:
             key, secret=await self.sealing.seal(new_key.id, new_key.secret)
         )
         content = BucketProperties(entry=encode_key(sealed_key))
-        await self.buckets.make(key_entry_name(new_key.id), content, change=False)
+        await self.buckets.create_or_update(key_entry_name(new_key.id), content, change=False)
 
     @property
-    def lacks_first(self) -> bool:
+    def needs_first_key(self) -> bool:
         """True if the cluster's initial access key is missing, or this node is still creating
         it."""
         is_new = not self.table.keys and not self.table.first_key
-        return is_new or self._coming_first is not None
+        return is_new or self._pending_first_key is not None
 
-    async def make_first(self) -> NewKey | None:
+    async def make_first_key(self) -> NewKey | None:
         """Create the cluster's first key, which owns all ownerless buckets.
 
         Return None if another node won the race. After `QuorumNotMet`, a retry reuses the same key.
         """
-        new_key = self._coming_first or NewKey(self._new_id(), self.choose_secret(None))
-        self._coming_first = new_key
+        new_key = self._pending_first_key or NewKey(self._new_id(), self.choose_secret(None))
+        self._pending_first_key = new_key
         with suppress(BucketExists):
             await self.create(new_key, StoredKey("first", b"", create_buckets=True))
         with suppress(BucketExists):
             content = BucketProperties(entry=new_key.id.encode())
-            await self.buckets.make(FIRST, content, change=False)
+            await self.buckets.create_or_update(FIRST_KEY_ENTRY, content, change=False)
         is_first = self.table.first_key == new_key.id
         if not is_first:
             await self.revoke(new_key.id)
-        self._coming_first = None
+        self._pending_first_key = None
         return new_key if is_first else None
 
     async def revoke(
@@ -303,14 +303,14 @@ class AccessKeys:
         """Store a grant.
 
         Raises `NoSuchKey`, `SettingsFull`, `QuorumNotMet`, `BadRequest` (disconnected client or too
-        many grants), and `Replaced` (the grant was removed since an earlier attempt).
+        many grants), and `ResultReplaced` (the grant was removed since an earlier attempt).
         """
         if right.key_id not in self.table.keys:
             raise NoSuchKey(right.key_id)
         if len(right.entry_name.encode()) > NAME_BYTES_MAX:
             raise BadRequest("bad_parameter", "The prefix and the key ID are too long together.")
         if right.bucket_id == ALL_BUCKETS:
-            self.require_upgrade("A grant for all buckets")
+            self.require_release_0_4("A grant for all buckets")
         is_new = not self.buckets.table.get(right.entry_name).exists
         if (
             is_new
@@ -322,7 +322,7 @@ class AccessKeys:
                 "Remove one first.",
             )
         content = BucketProperties(entry=b"")
-        await self.buckets.make(
+        await self.buckets.create_or_update(
             right.entry_name, content, change=True, attempt=attempt, client_left=client_left
         )
 
@@ -337,7 +337,7 @@ class AccessKeys:
 
         Raises `QuorumNotMet`, and `BadRequest` if the client has disconnected.
         """
-        with suppress(NoSuchBucket, Replaced):
+        with suppress(NoSuchBucket, ResultReplaced):
             await self.buckets.delete(right.entry_name, attempt=attempt, client_left=client_left)
 
     def secret_of(self, key_id: str, now: float) -> str:
@@ -352,7 +352,7 @@ class AccessKeys:
         key = self.table.keys.get(key_id)
         if key is None and not self.buckets.view.joined:
             raise NotReady(
-                f"This node does not know the keys yet. {self.buckets.view.why_not_joined()}"
+                f"This node does not know the keys yet. {self.buckets.view.not_joined_reason()}"
             )
         if key is None:
             raise AccessDenied("unknown_key", f"There is no access key {key_id!r}.")
@@ -390,18 +390,18 @@ class AccessKeys:
         The old token is first recorded as retired, so that a stale token file cannot reinstate it.
         """
         digest = token_digest(token)
-        entry = await self.buckets.latest(ADMIN)
+        entry = await self.buckets.read_latest(ADMIN)
         if entry.properties.entry != digest:
-            if (await self.buckets.latest(FORMER_ADMIN + digest.hex())).exists:
+            if (await self.buckets.read_latest(FORMER_ADMIN + digest.hex())).exists:
                 raise FormerToken
             if entry.exists:
-                await self._store(FORMER_ADMIN + entry.properties.entry.hex(), b"")
-        await self._store(ADMIN, digest)
+                await self._store_entry(FORMER_ADMIN + entry.properties.entry.hex(), b"")
+        await self._store_entry(ADMIN, digest)
 
     async def make_admin_token(self, token: str) -> None:
         """Set the admin token if the cluster has none. May take effect despite `QuorumNotMet`."""
         with suppress(BucketExists):
-            await self.buckets.make(
+            await self.buckets.create_or_update(
                 ADMIN, BucketProperties(entry=token_digest(token)), change=False
             )
 
@@ -413,15 +413,15 @@ class AccessKeys:
         entry = self.buckets.table.get(ADMIN)
         return entry.exists and hmac.compare_digest(entry.properties.entry, token_digest(token))
 
-    async def _store(self, name: str, content: bytes) -> None:
-        await self.buckets.make(name, BucketProperties(entry=content), change=True)
+    async def _store_entry(self, name: str, content: bytes) -> None:
+        await self.buckets.create_or_update(name, BucketProperties(entry=content), change=True)
 
     async def rewrap(self) -> None:
         """Re-encrypt the sealing keys under the current cluster secret, if needed."""
         await self.sealing.rewrap()
 
 
-def check_id(key_id: str) -> None:
+def check_key_id(key_id: str) -> None:
     if not is_key_id(key_id):
         raise BadRequest("bad_parameter", f"The id of a key is {ID_RULE}.")
 
@@ -430,5 +430,5 @@ def token_digest(token: str) -> bytes:
     return hashlib.blake2b(token.encode(), digest_size=32, person=b"admin token").digest()
 
 
-def _token(data: bytes) -> str:
+def _encode_token(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).decode().rstrip("=")

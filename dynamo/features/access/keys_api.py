@@ -8,7 +8,7 @@ from typing import Annotated
 import msgspec
 
 from dynamo.config.validation import TOKEN_CHARS_MIN
-from dynamo.errors import AccessDenied, BadRequest, NotOffered, Replaced, SettingsFull
+from dynamo.errors import AccessDenied, BadRequest, ResultReplaced, SettingsFull, UnsupportedFeature
 from dynamo.features.access.keys import AccessKeys, FormerToken, KeyExists, NewKey, NoSuchKey
 from dynamo.features.access.permissions import access_of
 from dynamo.features.access.policy_problems import PolicyProblems
@@ -22,9 +22,9 @@ from dynamo.features.access.rules.entries import (
 )
 from dynamo.features.access.rules.identity_policy import review_policy
 from dynamo.features.access.token_delivery import deliver_token
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import Named, Returned, about, describe
+from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.formats.versions import is_id
@@ -37,7 +37,13 @@ from dynamo.kernel.model.names import (
     encode_segment,
 )
 from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import NO_PARAMETERS, RETRY, Moment, read_attempt, read_query
+from dynamo.rest.parameters import (
+    IDEMPOTENCY_HEADER,
+    NO_PARAMETERS,
+    Timestamp,
+    read_attempt,
+    read_query,
+)
 from dynamo.rest.write_headers import reject_unsupported_headers
 from dynamo.text.keys import LINK_S_MAX
 from dynamo.text.timestamps import read_deadline, timestamp
@@ -55,10 +61,10 @@ _LINK_SECONDS = msgspec.Meta(
 )
 
 
-KEY_ID: Named = {"key_id": about(str, "The id of an access key.")}
-_CHOICE_OF_RIGHTS: Named = {
-    "right": about(RightName, "Remove only this permission."),
-    "prefix": about(str, "Remove only the grants for this prefix."),
+KEY_ID: ParameterTypes = {"key_id": documented(str, "The id of an access key.")}
+_GRANT_FILTERS: ParameterTypes = {
+    "right": documented(RightName, "Remove only this permission."),
+    "prefix": documented(str, "Remove only the grants for this prefix."),
 }
 
 
@@ -147,7 +153,7 @@ class KeyJson(msgspec.Struct):
 
     id: str
     name: str
-    expires: Moment | None
+    expires: Timestamp | None
     create_buckets: bool
     email: str | None
     rights: list[_RightOfKey]
@@ -211,7 +217,7 @@ class _Link(msgspec.Struct):
 
     url: str
     method: str
-    until: Moment | None
+    until: Timestamp | None
     """The expiry time. None if access is open, in which case the URL does not expire."""
 
 
@@ -233,12 +239,12 @@ class KeysApi:
         self._problems = problems
 
     @app.route("/v1/keys", methods=["POST"])
-    @describe("Keys", body=_NewKey, answers={201: _MadeKey}, errors=(KeyExists, SettingsFull))
-    async def create_key(self, request: Request) -> Answer:
+    @describe("Keys", body=_NewKey, responses={201: _MadeKey}, errors=(KeyExists, SettingsFull))
+    async def create_key(self, request: Request) -> HttpResponse:
         """Create an access key."""
         params = await read_json(request, _NewKey)
         expires_ms = (
-            None if params.expires is None else read_end_ms(params.expires, self._wall_clock())
+            None if params.expires is None else read_expiry_ms(params.expires, self._wall_clock())
         )
         new_key = await self._keys.make(
             params.name,
@@ -250,17 +256,17 @@ class KeysApi:
             author=access_of(request).as_key_author(),
         )
         request.audit_note = AuditNote(target=new_key.id, is_change=True)
-        return self._show_secret(new_key, 201)
+        return self._secret_response(new_key, 201)
 
     @app.route("/v1/keys/<key_id>/rotate", methods=["POST"])
     @describe(
         "Keys",
         path=KEY_ID,
         body=_KeyRotation,
-        answers={200: _MadeKey},
-        errors=(NoSuchKey, NotOffered),
+        responses={200: _MadeKey},
+        errors=(NoSuchKey, UnsupportedFeature),
     )
-    async def rotate_key(self, request: Request, key_id: str) -> Answer:
+    async def rotate_key(self, request: Request, key_id: str) -> HttpResponse:
         """Replace the secret of an access key, keeping its ID, permissions and buckets."""
         params = await read_json(request, _KeyRotation)
         until_ms = int((self._wall_clock() + params.overlap) * 1000) if params.overlap else 0
@@ -268,64 +274,64 @@ class KeysApi:
         new_key = await self._keys.rotate(
             decode_path(key_id.encode()), params.secret, until_ms, author
         )
-        return self._show_secret(new_key, 200)
+        return self._secret_response(new_key, 200)
 
-    def _show_secret(self, new_key: NewKey, status: int) -> Answer:
+    def _secret_response(self, new_key: NewKey, status: int) -> HttpResponse:
         if new_key.id not in self._keys.table.keys:
             raise NoSuchKey(new_key.id)  # Revoked concurrently.
         content = _MadeKey(
             **msgspec.structs.asdict(self.describe(new_key.id)), secret=new_key.secret
         )
-        return json_answer(content, status, [(b"Cache-Control", b"no-store")])
+        return json_response(content, status, [(b"Cache-Control", b"no-store")])
 
     @app.route("/v1/keys", methods=["GET"])
-    @describe("Keys", answers={200: _Keys})
-    def list_keys(self, request: Request) -> Answer:
+    @describe("Keys", responses={200: _Keys})
+    def list_keys(self, request: Request) -> HttpResponse:
         """List the access keys, without their secrets."""
         read_query(request, NO_PARAMETERS)
         keys = self._keys.table.keys
         key_ids = sorted(keys, key=lambda key_id: (keys[key_id].name, key_id))
-        return json_answer(_Keys([self.describe(key_id) for key_id in key_ids]))
+        return json_response(_Keys([self.describe(key_id) for key_id in key_ids]))
 
     @app.route("/v1/keys/<key_id>", methods=["DELETE"])
     @describe(
         "Keys",
         path=KEY_ID,
-        headers=RETRY,
-        answers={200: _RevokedKey},
-        errors=(NoSuchKey, Replaced),
+        headers=IDEMPOTENCY_HEADER,
+        responses={200: _RevokedKey},
+        errors=(NoSuchKey, ResultReplaced),
     )
-    async def revoke_key(self, request: Request, key_id: str) -> Answer:
+    async def revoke_key(self, request: Request, key_id: str) -> HttpResponse:
         """Revoke an access key."""
         read_query(request, NO_PARAMETERS)
         reject_unsupported_headers(request.head.fields)
         name = decode_path(key_id.encode())
         revocation = await self._keys.revoke(
-            name, attempt=read_attempt(request), client_left=request.has_client_left
+            name, attempt=read_attempt(request), client_left=request.check_client_left
         )
-        return json_answer(_RevokedKey(name, revocation.known_to, revocation.unknown_to))
+        return json_response(_RevokedKey(name, revocation.known_to, revocation.unknown_to))
 
     @app.route("/v1/token", methods=["PUT"])
     @describe(
         "Keys",
         body=_NewToken,
-        answers={
-            204: Returned(None, "All nodes that are up accept the new token, and not the old.")
+        responses={
+            204: ResponseSpec(None, "All nodes that are up accept the new token, and not the old.")
         },
-        errors=(FormerToken, NotOffered),
+        errors=(FormerToken, UnsupportedFeature),
     )
-    async def replace_token(self, request: Request) -> Answer:
+    async def replace_token(self, request: Request) -> HttpResponse:
         """Replace the admin token. A token set in a node's configuration stays valid there."""
         access_of(request).require_permanent("replace it")
         params = await read_json(request, _NewToken)
-        self._keys.require_upgrade("Replacing the admin token through the API")
+        self._keys.require_release_0_4("Replacing the admin token through the API")
         await self._keys.set_admin_token(params.token)
         await deliver_token(self._coordinator.view, self._coordinator.bodies.clock, params.token)
-        return Answer(204, [])
+        return HttpResponse(204, [])
 
     @app.route("/v1/buckets/<bucket>/keys", methods=["GET"])
-    @describe("Keys", needs="own bucket", answers={200: _Rights})
-    async def list_rights(self, request: Request, bucket: str) -> Answer:
+    @describe("Keys", needs="own bucket", responses={200: _Rights})
+    async def list_rights(self, request: Request, bucket: str) -> HttpResponse:
         """List the grants in a bucket."""
         read_query(request, NO_PARAMETERS)
         bucket_entry = await self._coordinator.find_bucket(decode_bucket(bucket))
@@ -337,7 +343,7 @@ class KeysApi:
             ]
             for bucket_id in (bucket_entry.bucket_id, ALL_BUCKETS)
         )
-        return json_answer(
+        return json_response(
             _Rights(table.owner_of(bucket_entry) or None, bucket_grants, global_grants)
         )
 
@@ -346,102 +352,108 @@ class KeysApi:
         "Keys",
         needs="own bucket",
         path=KEY_ID,
-        headers=RETRY,
+        headers=IDEMPOTENCY_HEADER,
         body=_NewRight,
-        answers={200: _RightInBucket},
-        errors=(NoSuchKey, Replaced, SettingsFull),
+        responses={200: _RightInBucket},
+        errors=(NoSuchKey, ResultReplaced, SettingsFull),
     )
-    async def give_right(self, request: Request, bucket: str, key_id: str) -> Answer:
+    async def give_right(self, request: Request, bucket: str, key_id: str) -> HttpResponse:
         """Grant an access key a permission in a bucket."""
         bucket_entry = await self._coordinator.find_bucket(decode_bucket(bucket))
-        return await self._give(request, bucket_entry.bucket_id, bucket_entry.name, key_id)
+        return await self._add_grant(request, bucket_entry.bucket_id, bucket_entry.name, key_id)
 
     @app.route("/v1/keys/<key_id>/rights", methods=["PUT"])
     @describe(
         "Keys",
         path=KEY_ID,
-        headers=RETRY,
+        headers=IDEMPOTENCY_HEADER,
         body=_NewRight,
-        answers={200: _RightInBucket},
-        errors=(NoSuchKey, NotOffered, Replaced),
+        responses={200: _RightInBucket},
+        errors=(NoSuchKey, UnsupportedFeature, ResultReplaced),
     )
-    async def give_right_in_all(self, request: Request, key_id: str) -> Answer:
+    async def give_right_in_all(self, request: Request, key_id: str) -> HttpResponse:
         """Grant an access key a permission in all current and future buckets."""
-        return await self._give(request, ALL_BUCKETS, "*", key_id)
+        return await self._add_grant(request, ALL_BUCKETS, "*", key_id)
 
-    async def _give(self, request: Request, bucket_id: bytes, bucket: str, key_id: str) -> Answer:
+    async def _add_grant(
+        self, request: Request, bucket_id: bytes, bucket: str, key_id: str
+    ) -> HttpResponse:
         params = await read_json(request, _NewRight)
         prefix = params.prefix or ""
         if len(prefix.encode()) > PREFIX_BYTES_MAX or "\0" in prefix:
-            raise _bad(f"A prefix has at most {PREFIX_BYTES_MAX} bytes and no NUL character.")
+            raise _bad_parameter(
+                f"A prefix has at most {PREFIX_BYTES_MAX} bytes and no NUL character."
+            )
         if params.right == "owner" and prefix:
-            raise _bad("The owner permission covers the whole bucket, so it takes no prefix.")
+            raise _bad_parameter(
+                "The owner permission covers the whole bucket, so it takes no prefix."
+            )
         grantee_id = decode_path(key_id.encode())
         target = f"{params.right} in {bucket}/{prefix} for {grantee_id}"
         request.audit_note = AuditNote(target=target, is_change=True)
         await self._keys.allow(
             Right(bucket_id, grantee_id, params.right, prefix),
             attempt=read_attempt(request),
-            client_left=request.has_client_left,
+            client_left=request.check_client_left,
         )
-        return json_answer(_RightInBucket(grantee_id, params.right, prefix or None))
+        return json_response(_RightInBucket(grantee_id, params.right, prefix or None))
 
     @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["DELETE"])
     @describe(
         "Keys",
         needs="own bucket",
         path=KEY_ID,
-        query=_CHOICE_OF_RIGHTS,
-        headers=RETRY,
-        answers={204: Returned(None, "The grants were removed.")},
-        errors=(NoSuchKey, Replaced),
+        query=_GRANT_FILTERS,
+        headers=IDEMPOTENCY_HEADER,
+        responses={204: ResponseSpec(None, "The grants were removed.")},
+        errors=(NoSuchKey, ResultReplaced),
     )
-    async def take_rights(self, request: Request, bucket: str, key_id: str) -> Answer:
+    async def take_rights(self, request: Request, bucket: str, key_id: str) -> HttpResponse:
         """Remove an access key's grants in a bucket."""
         if request.access.key_id:
             access_of(request).require_permanent("change who has access")
         bucket_entry = await self._coordinator.find_bucket(decode_bucket(bucket))
-        return await self._take(request, bucket_entry.bucket_id, key_id)
+        return await self._remove_grants(request, bucket_entry.bucket_id, key_id)
 
     @app.route("/v1/keys/<key_id>/rights", methods=["DELETE"])
     @describe(
         "Keys",
         path=KEY_ID,
-        query=_CHOICE_OF_RIGHTS,
-        headers=RETRY,
-        answers={204: Returned(None, "The grants were removed.")},
-        errors=(Replaced,),
+        query=_GRANT_FILTERS,
+        headers=IDEMPOTENCY_HEADER,
+        responses={204: ResponseSpec(None, "The grants were removed.")},
+        errors=(ResultReplaced,),
     )
-    async def take_rights_in_all(self, request: Request, key_id: str) -> Answer:
+    async def take_rights_in_all(self, request: Request, key_id: str) -> HttpResponse:
         """Remove an access key's grants that apply to all buckets."""
-        return await self._take(request, ALL_BUCKETS, key_id)
+        return await self._remove_grants(request, ALL_BUCKETS, key_id)
 
-    async def _take(self, request: Request, bucket_id: bytes, key_id: str) -> Answer:
-        filters = read_query(request, _CHOICE_OF_RIGHTS)
+    async def _remove_grants(self, request: Request, bucket_id: bytes, key_id: str) -> HttpResponse:
+        filters = read_query(request, _GRANT_FILTERS)
         attempt = read_attempt(request)
         reject_unsupported_headers(request.head.fields)
         if filters.get("right", "read") not in RIGHTS:
-            raise _bad(f"right must be one of {', '.join(RIGHTS)}.")
+            raise _bad_parameter(f"right must be one of {', '.join(RIGHTS)}.")
         for right in self._keys.table.rights(bucket_id, decode_path(key_id.encode())):
             selected_grant = filters.get("right", right.right), filters.get("prefix", right.prefix)
             if selected_grant == (right.right, right.prefix):
                 await self._keys.disallow(
-                    right, attempt=attempt, client_left=request.has_client_left
+                    right, attempt=attempt, client_left=request.check_client_left
                 )
-        return Answer(204, [])
+        return HttpResponse(204, [])
 
     @app.route("/v1/links", methods=["POST"])
-    @describe("Keys", needs="signer", body=_NewLink, answers={200: _Link})
-    async def create_link(self, request: Request) -> Answer:
+    @describe("Keys", needs="signer", body=_NewLink, responses={200: _Link})
+    async def create_link(self, request: Request) -> HttpResponse:
         """Create a presigned URL for one file, signed with the client's access key."""
         params = await read_json(request, _NewLink)
         bucket = check_bucket(params.bucket)
         key = check_key(params.key)
         if params.method not in ("GET", "PUT"):
-            raise _bad("method must be GET or PUT.")
+            raise _bad_parameter("method must be GET or PUT.")
         path = f"/v1/buckets/{encode_segment(bucket)}/objects/{encode_key(key)}".encode()
         if params.version is not None and params.method != "GET":
-            raise _bad("version is only for the method GET.")
+            raise _bad_parameter("version is only for the method GET.")
         query = [] if params.version is None else [(b"version", params.version.encode())]
         url = request.source.origin.encode("latin-1") + path
         if request.access.is_limited:
@@ -458,7 +470,7 @@ class KeysApi:
         signed_query, until_ms = access_of(request).presign(method, path, query, params.seconds)
         url += b"?" + signed_query if signed_query else b""
         expires_at = None if until_ms is None else timestamp(until_ms)
-        return json_answer(_Link(url.decode("latin-1"), params.method, expires_at))
+        return json_response(_Link(url.decode("latin-1"), params.method, expires_at))
 
     def describe(self, key_id: str) -> KeyJson:
         key = self._keys.table.keys[key_id]
@@ -500,13 +512,13 @@ class KeysApi:
         )
 
 
-def read_end_ms(text: str, now: float) -> int:
+def read_expiry_ms(text: str, now: float) -> int:
     """Return the expiry time of a key in milliseconds since the epoch."""
     try:
         return read_deadline(text, now, is_local=False)
     except ValueError as error:
-        raise _bad(f"expires: {text[:60]!r} {error}.") from None
+        raise _bad_parameter(f"expires: {text[:60]!r} {error}.") from None
 
 
-def _bad(detail: str) -> BadRequest:
+def _bad_parameter(detail: str) -> BadRequest:
     return BadRequest("bad_parameter", detail)

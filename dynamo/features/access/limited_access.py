@@ -31,7 +31,7 @@ from dynamo.features.access.rules.operation import (
     ObjectPermissions,
 )
 from dynamo.features.access.rules.people import Person
-from dynamo.features.access.rules.s3_actions import ACTIONS, OF_VERSIONS
+from dynamo.features.access.rules.s3_actions import ACTIONS, VERSION_ACTIONS
 from dynamo.features.access.rules.session_limits import is_denied_everything, outlasts_session
 from dynamo.features.access.rules.signature_v4 import FrameSigner, presign_query
 from dynamo.features.access.rules.statements import Scope
@@ -62,7 +62,7 @@ REST_ACTIONS: dict[str, str] = {
 }
 """Maps REST actions to S3 actions, so that policies apply on every port."""
 
-_WORDS: dict[str, str] = {
+_ACTION_PHRASES: dict[str, str] = {
     "see": "see this bucket",
     "read": "read this file",
     "list": "list this bucket",
@@ -77,7 +77,7 @@ _WORDS: dict[str, str] = {
     "CopyTags": "read the tags of this file",
 }
 
-_BRIEF = RequestOptions(brief=True)
+_BRIEF_READ = RequestOptions(brief=True)
 
 
 @attrs.define(eq=False)
@@ -119,8 +119,8 @@ class LimitedAccess(RequestAccess):
         self._table = state.credentials.keys.table
         self.client = client
         # A reference cycle would keep the request body alive until garbage collection.
-        self._owner = weakref.ref(request)
-        self._context = LazyContext(self._owner, request.head.fields, client)
+        self._request_ref = weakref.ref(request)
+        self._context = LazyContext(self._request_ref, request.head.fields, client)
         self._s3_action = s3_action
         self.kind = client.kind
         self.key_id = client.key_id or ""
@@ -129,14 +129,14 @@ class LimitedAccess(RequestAccess):
             self.subject = client.session.subject
             if client.session.person is not None:
                 self.attribute_to(client.session.person)
-        self._first_policy = policy_of(self._table, self.key_id)
+        self._initial_policy = policy_of(self._table, self.key_id)
         self.is_provisional = request.body.is_arriving
-        self._granted: list[AccessOperation] = []
+        self._granted_operations: list[AccessOperation] = []
         """Operations already allowed, for `confirm` to recheck."""
 
     @property
     def _request(self) -> Request:
-        request = self._owner()
+        request = self._request_ref()
         assert request is not None, "rights are asked for while their request exists"
         return request
 
@@ -160,7 +160,7 @@ class LimitedAccess(RequestAccess):
         return encode_author(self.kind, self.key_id, "" if access_key is None else access_key.name)
 
     def signed_by(self, signature: FormSignature, session_token: str) -> LimitedAccess:
-        client = self._state.credentials.check(signature, session_token)
+        client = self._state.credentials.authenticate_form(signature, session_token)
         access = LimitedAccess(self._state, client, self._request, self._s3_action)
         access.require_usable_key()
         return access
@@ -197,7 +197,7 @@ class LimitedAccess(RequestAccess):
     def set_arguments(self, arguments: Arguments) -> None:
         self.arguments = arguments
 
-    def _describe(
+    def _build_operation(
         self,
         action: str,
         bucket: Bucket,
@@ -210,7 +210,7 @@ class LimitedAccess(RequestAccess):
             key_id=self.client.key_id,
             session=self.client.session,
             is_admin=self.kind == "admin",
-            action=self._translate(action) if action else self._s3_action,
+            action=self._resolve_action(action) if action else self._s3_action,
             s3_action=self._s3_action,
             bucket=bucket,
             key=key,
@@ -221,7 +221,7 @@ class LimitedAccess(RequestAccess):
             stored=permissions,
         )
 
-    def _translate(self, action: str) -> str:
+    def _resolve_action(self, action: str) -> str:
         """Return the action to decide for one that a route has named."""
         if action not in REST_ACTIONS:
             is_recursive = action == "DeleteBucket" and not self._s3_action
@@ -229,7 +229,7 @@ class LimitedAccess(RequestAccess):
         if self._s3_action and ACTIONS[self._s3_action].need == action:
             return self._s3_action
         name = REST_ACTIONS[action]
-        return OF_VERSIONS.get(name, name) if self.arguments.version_id else name
+        return VERSION_ACTIONS.get(name, name) if self.arguments.version_id else name
 
     # Enforcing decisions.
 
@@ -242,7 +242,9 @@ class LimitedAccess(RequestAccess):
         arguments: Arguments | None = None,
     ) -> bool:
         bucket_entry = self._state.buckets.get(bucket)
-        return self._allows(self._describe(action, bucket_entry, key, permissions, arguments))
+        return self._is_operation_allowed(
+            self._build_operation(action, bucket_entry, key, permissions, arguments)
+        )
 
     def require(
         self,
@@ -254,35 +256,37 @@ class LimitedAccess(RequestAccess):
         scope: Scope = "one",
     ) -> None:
         bucket_entry = self._state.buckets.get(bucket)
-        operation = self._describe(action, bucket_entry, key, permissions, arguments, scope)
+        operation = self._build_operation(action, bucket_entry, key, permissions, arguments, scope)
         self._enforce(operation)
-        self._remember(operation)
+        self._record_for_recheck(operation)
 
     def reject_denied(self, action: str, bucket: str) -> None:
-        operation = self._describe(action, self._state.buckets.get(bucket))
+        operation = self._build_operation(action, self._state.buckets.get(bucket))
         if decide(self._table, operation).is_explicit_deny:
-            raise denial(self.client, f"use s3:{action} on this bucket")
+            raise denial_error(self.client, f"use s3:{action} on this bucket")
 
     def confirm(self) -> None:
         credentials = self._state.credentials
         if (session := self.client.session) is None:
-            credentials.require_kept(self.client, self._request)
+            credentials.require_unrevoked(self.client, self._request)
         else:
             # As on AWS, an upload that began in time may finish after the expiry.
-            is_upload = any(operation.action == "PutObject" for operation in self._granted)
-            started_at = self._granted[0].now if is_upload else None
+            is_upload = any(
+                operation.action == "PutObject" for operation in self._granted_operations
+            )
+            started_at = self._granted_operations[0].now if is_upload else None
             credentials.open_session(session.id, self.client.session_token, started_at)
-        for operation in self._granted:
+        for operation in self._granted_operations:
             bucket = self._state.buckets.get(operation.bucket.name)
             self._enforce(replace(operation, bucket=bucket))
 
-    def _allows(self, operation: AccessOperation) -> bool:
-        if self._first_policy is not None and self.key_id not in self._table.keys:
+    def _is_operation_allowed(self, operation: AccessOperation) -> bool:
+        if self._initial_policy is not None and self.key_id not in self._table.keys:
             return False  # A revocation during the request must not lift the key's Deny.
         return decide(self._table, operation).is_allowed
 
     def _enforce(self, operation: AccessOperation) -> None:
-        if self._allows(operation):
+        if self._is_operation_allowed(operation):
             return
         if outlasts_session(operation):
             self.require_permanent("change who has access, or where files and events are sent")
@@ -290,22 +294,26 @@ class LimitedAccess(RequestAccess):
             requirement = (
                 "s3:DeleteObject and s3:DeleteObjectVersion on all files, in the session policy"
             )
-            raise denial(self.client, "change lifecycle rules", requirement)
+            raise denial_error(self.client, "change lifecycle rules", requirement)
         action = ACTIONS.get(operation.action)
         file = operation.bucket.name, operation.key
         if action is not None and action.replaces and self.is_guest_writer(*file):
-            guard = Guard(partial(_is_own, self.client.key_id), partial(_taken, self.key_id))
+            guard = Guard(
+                partial(_is_owned_by, self.client.key_id), partial(_foreign_file_error, self.key_id)
+            )
             if file not in self._free_keys:
                 raise guard.error()
             self._guards = {**self._guards, file: guard}
-            if self._allows(replace(operation, is_key_free=True)):
+            if self._is_operation_allowed(replace(operation, is_key_free=True)):
                 return
-        raise denial(self.client, _WORDS[operation.action if action is None else action.need])
+        raise denial_error(
+            self.client, _ACTION_PHRASES[operation.action if action is None else action.need]
+        )
 
-    def _remember(self, operation: AccessOperation) -> None:
+    def _record_for_recheck(self, operation: AccessOperation) -> None:
         if (self.is_provisional and self._request.body.is_arriving) or not operation.bucket.exists:
             self.is_provisional = True
-            self._granted.append(operation)
+            self._granted_operations.append(operation)
 
     # Decisions that depend on the stored file.
 
@@ -314,12 +322,12 @@ class LimitedAccess(RequestAccess):
     ) -> Awaitable[None] | None:
         """Authorize a REST route before it runs. Return an awaitable if the file must be read.
 
-        A route that reads a file must still call `require_stored` on the versions that it got.
+        A route that reads a file must still call `require_version_readable` on the versions that it got.
         """
-        operation = self._describe(action, self._state.buckets.get(bucket), key, scope=scope)
-        if not self._allows(operation):
+        operation = self._build_operation(action, self._state.buckets.get(bucket), key, scope=scope)
+        if not self._is_operation_allowed(operation):
             return self._read_and_enforce(operation)
-        self._remember(operation)
+        self._record_for_recheck(operation)
         self._admitted = action, bucket, key
         return None
 
@@ -329,16 +337,18 @@ class LimitedAccess(RequestAccess):
         if (pending_check := self.admit(action, bucket, key)) is not None:
             await pending_check
 
-    def require_stored(self, bucket: str, key: str, version: Version) -> None:
+    def require_version_readable(self, bucket: str, key: str, version: Version) -> None:
         if version.notes or self._admitted != ("read", bucket, key):
             self.require("read", bucket, key, object_permissions(version))
 
     async def require_readable(self, bucket: str, key: str, version_id: str = "") -> None:
         action = "GetObjectVersion" if version_id else "GetObject"
         arguments = replace(self.arguments, version_id=version_id or None)
-        operation = self._describe(action, self._state.buckets.get(bucket), key, None, arguments)
-        if self._allows(replace(operation, scope="all")):  # Its tags do not matter.
-            self._remember(operation)
+        operation = self._build_operation(
+            action, self._state.buckets.get(bucket), key, None, arguments
+        )
+        if self._is_operation_allowed(replace(operation, scope="all")):  # Its tags do not matter.
+            self._record_for_recheck(operation)
         else:
             await self._read_and_enforce(operation)
 
@@ -351,21 +361,21 @@ class LimitedAccess(RequestAccess):
                 await self.load_file_owner(*file)
             elif action.kind == "object" and not self._is_denied_unread(operation):
                 versions = await self._state.find_file(
-                    *file, operation.arguments.version_id, _BRIEF
+                    *file, operation.arguments.version_id, _BRIEF_READ
                 )
                 candidates = [
                     replace(operation, stored=object_permissions(version)) for version in versions
                 ]
-                operation = max(candidates, key=self._allows, default=operation)
+                operation = max(candidates, key=self._is_operation_allowed, default=operation)
         self._enforce(operation)
-        self._remember(operation)
+        self._record_for_recheck(operation)
 
     def _is_denied_unread(self, operation: AccessOperation) -> bool:
         return decide(self._table, replace(operation, scope="unread")).is_explicit_deny
 
     # Uploads.
 
-    def guard_of(self, bucket: str, key: str) -> Guard | None:
+    def write_guard(self, bucket: str, key: str) -> Guard | None:
         return self._guards.get((bucket, key))
 
     def is_guest_writer(self, bucket: str, key: str) -> bool:
@@ -386,7 +396,7 @@ class LimitedAccess(RequestAccess):
         if isinstance(body := self._request.body, StreamingBody):
             body.after_wait = recheck_owner
         versions = await self._state.find_file(bucket, key)
-        if all(_is_own(self.client.key_id, version) for version in versions):
+        if all(_is_owned_by(self.client.key_id, version) for version in versions):
             self._free_keys |= {(bucket, key)}
         else:
             self._free_keys -= {(bucket, key)}
@@ -394,47 +404,51 @@ class LimitedAccess(RequestAccess):
     def owner_of_upload(
         self, bucket: str, key: str, arguments: Arguments | None = None
     ) -> str | None:
-        upload = self._describe("PutObject", self._state.buckets.get(bucket), key, None, arguments)
+        upload = self._build_operation(
+            "PutObject", self._state.buckets.get(bucket), key, None, arguments
+        )
         return owner_of_upload(self._table, upload)
 
     def can_store_tags(self, bucket: str, key: str, tags: str) -> bool:
         arguments = replace(self.arguments, tags=decode_tags(tags))
-        upload = self._describe("PutObject", self._state.buckets.get(bucket), key, None, arguments)
+        upload = self._build_operation(
+            "PutObject", self._state.buckets.get(bucket), key, None, arguments
+        )
         upload = replace(upload, is_key_free=(bucket, key) in self._free_keys)
         new_permissions = self.describe_upload(bucket, key, arguments)
         tagging = replace(upload, action="PutObjectTagging", stored=new_permissions)
-        if not (self._allows(upload) and self._allows(tagging)):
+        if not (self._is_operation_allowed(upload) and self._is_operation_allowed(tagging)):
             return False
-        self._remember(upload)
-        self._remember(tagging)
+        self._record_for_recheck(upload)
+        self._record_for_recheck(tagging)
         return True
 
     def can_store(self) -> bool:
         buckets = self._state.buckets.live.values()
-        uploads = (self._describe("StageUpload", bucket) for bucket in buckets)
-        return bool(self.key_id) and any(map(self._allows, uploads))
+        uploads = (self._build_operation("StageUpload", bucket) for bucket in buckets)
+        return bool(self.key_id) and any(map(self._is_operation_allowed, uploads))
 
     # Keys and buckets.
 
     def require_usable_key(self) -> None:
         """Reject a key whose policy denies everything, before the request body is read."""
-        if self._first_policy is not None and denies_everything(self._first_policy):
-            raise denial(self.client, "do anything, because its policy denies all actions")
+        if self._initial_policy is not None and denies_everything(self._initial_policy):
+            raise denial_error(self.client, "do anything, because its policy denies all actions")
         if self.session is not None and is_denied_everything(self.session):
-            raise denial(self.client, "do anything, because their policy denies all actions")
+            raise denial_error(self.client, "do anything, because their policy denies all actions")
 
     def require_permanent(self, activity: str) -> None:
         if self.session is not None:
             requirement = "a permanent access key" if self.key_id else "the admin token itself"
-            raise denial(self.client, activity, requirement)
+            raise denial_error(self.client, activity, requirement)
 
     def require_listing(self) -> None:
-        listing = self._describe("ListAllMyBuckets", Bucket(""))
+        listing = self._build_operation("ListAllMyBuckets", Bucket(""))
         if not decide_listing(self._table, listing, self._state.buckets.live.values()).is_allowed:
-            raise denial(self.client, "list buckets")
+            raise denial_error(self.client, "list buckets")
 
-    def sees(self, bucket: Bucket) -> bool:
-        return self._allows(self._describe("SeeBucket", bucket))
+    def can_see(self, bucket: Bucket) -> bool:
+        return self._is_operation_allowed(self._build_operation("SeeBucket", bucket))
 
     def require_create_bucket(self, bucket: str) -> None:
         exists = self._state.buckets.get(bucket).exists
@@ -443,7 +457,7 @@ class LimitedAccess(RequestAccess):
         elif not self.is_allowed("FindNameTaken" if exists else "CreateBucket", bucket):
             if self.arguments.grantees:
                 self.require_permanent("share a bucket through its ACL")
-            raise denial(self.client, "create buckets")
+            raise denial_error(self.client, "create buckets")
 
     def owner_of_new_bucket(self) -> str:
         has_policy = policy_of(self._table, self.key_id) is not None
@@ -451,7 +465,7 @@ class LimitedAccess(RequestAccess):
         return self.key_id if is_owner else ""
 
 
-def denial(client: Principal, activity: str, credential: str = AN_ACCESS_KEY) -> AccessDenied:
+def denial_error(client: Principal, activity: str, credential: str = AN_ACCESS_KEY) -> AccessDenied:
     """Return the error that names a refused operation and the credential that it requires."""
     if client is NOBODY:
         return AccessDenied("no_credentials", f"You need {credential} to {activity}.")
@@ -466,13 +480,13 @@ def denial(client: Principal, activity: str, credential: str = AN_ACCESS_KEY) ->
     return AccessDenied("access_denied", f"The {name} may not {activity}.{hint}")
 
 
-def _is_own(key_id: str | None, version: Version) -> bool:
+def _is_owned_by(key_id: str | None, version: Version) -> bool:
     permissions = object_permissions(version)
     acl = None if permissions is None else permissions.acl
     return acl is not None and acl.owner == key_id
 
 
-def _taken(key_id: str) -> AccessDenied:
+def _foreign_file_error(key_id: str) -> AccessDenied:
     return AccessDenied(
         "access_denied" if key_id else "no_credentials",
         "This file belongs to another user. The bucket's ACL only lets you create files and "

@@ -39,21 +39,21 @@ _SCHEMES: dict[str, dict[str, Any]] = {
     },
 }
 
-_KEY = ("accessKey", "accessKeyAsPassword", "signature")
+_KEY_SCHEMES = ("accessKey", "accessKeyAsPassword", "signature")
 _NOBODY = ""
 """Represents anonymous access."""
 
-_ALLOWED: dict[str, tuple[str, ...]] = {
+_SCHEMES_BY_NEED: dict[str, tuple[str, ...]] = {
     "nothing": (),
-    "greeting": (*_KEY, "adminToken", _NOBODY),
-    "identity": (*_KEY, "adminToken", _NOBODY),
+    "greeting": (*_KEY_SCHEMES, "adminToken", _NOBODY),
+    "identity": (*_KEY_SCHEMES, "adminToken", _NOBODY),
     "admin": ("adminToken",),
     "metrics": ("adminToken", "metricsToken"),
-    "signer": (*_KEY, "adminToken"),
-    "any key": (*_KEY, "adminToken"),
-    "make bucket": (*_KEY, "adminToken"),
-    "own bucket": (*_KEY, "adminToken"),
-    "see bucket": (*_KEY, "adminToken", _NOBODY),
+    "signer": (*_KEY_SCHEMES, "adminToken"),
+    "any key": (*_KEY_SCHEMES, "adminToken"),
+    "make bucket": (*_KEY_SCHEMES, "adminToken"),
+    "own bucket": (*_KEY_SCHEMES, "adminToken"),
+    "see bucket": (*_KEY_SCHEMES, "adminToken", _NOBODY),
 }
 
 
@@ -69,12 +69,12 @@ class CredentialSchemes:
 
     def requirements(self, needs: str) -> list[dict[str, list[str]]]:
         # A public bucket or a bucket policy can allow anonymous access.
-        if needs in _ALLOWED:
-            scheme_names = _ALLOWED[needs]
+        if needs in _SCHEMES_BY_NEED:
+            scheme_names = _SCHEMES_BY_NEED[needs]
         elif needs in ACTIONS and ACTIONS[needs].need == "configure":
-            scheme_names = (*_KEY, "adminToken", _NOBODY)
+            scheme_names = (*_KEY_SCHEMES, "adminToken", _NOBODY)
         else:
-            scheme_names = (*_KEY, _NOBODY)
+            scheme_names = (*_KEY_SCHEMES, _NOBODY)
         if self.is_open and scheme_names and _NOBODY not in scheme_names:
             scheme_names = (*scheme_names, _NOBODY)
         return [{name: []} if name else {} for name in scheme_names]

@@ -149,11 +149,11 @@ class RequestAccess(ClientPermissions):
         """Require permission to list buckets. The result must still be filtered with `sees()`."""
 
 
-_EVERYTHING = RequestAccess()
+_OPEN_ACCESS = RequestAccess()
 
 
 def access_of(request: Request) -> RequestAccess:
-    return _EVERYTHING if request.access is EVERYBODY else cast("RequestAccess", request.access)
+    return _OPEN_ACCESS if request.access is EVERYBODY else cast("RequestAccess", request.access)
 
 
 def require_tag_access(

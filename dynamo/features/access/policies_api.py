@@ -10,11 +10,11 @@ from typing import Annotated, Any
 import attrs
 import msgspec
 
-from dynamo.errors import AccessDenied, BadRequest, NoSuchBucket, NoSuchFile, NotOffered
+from dynamo.errors import AccessDenied, BadRequest, NoSuchBucket, NoSuchFile, UnsupportedFeature
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.imported_keys import ImportResult, disable_key, import_key
 from dynamo.features.access.keys import AccessKeys, KeyExists, NewKey, NoSuchKey
-from dynamo.features.access.keys_api import KEY_ID, read_end_ms
+from dynamo.features.access.keys_api import KEY_ID, read_expiry_ms
 from dynamo.features.access.permissions import access_of, object_permissions
 from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX
 from dynamo.features.access.rules.condition_values import find_values
@@ -22,19 +22,19 @@ from dynamo.features.access.rules.decision import Decision, decide, decide_listi
 from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.access.rules.identity_policy import KEY_POLICY_BYTES_MAX
 from dynamo.features.access.rules.operation import AccessOperation, ObjectPermissions
-from dynamo.features.access.rules.policy_conditions import PolicyError, read_key
-from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS, OF_VERSIONS
+from dynamo.features.access.rules.policy_conditions import PolicyError, read_condition_key
+from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS, VERSION_ACTIONS
 from dynamo.http.browser_guard import require_json
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import Returned, describe
+from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_id
 from dynamo.kernel.model.names import check_bucket, check_key, decode_path
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
-from dynamo.rest.write_headers import read_small, reject_unsupported_headers
+from dynamo.rest.write_headers import read_small_body, reject_unsupported_headers
 from dynamo.text.decoding import BadText, decode_text
 
 _ACTION_NAMES = {name.lower(): name for name in (*ACTIONS, *ACCOUNT_ACTIONS)} | {
@@ -43,7 +43,7 @@ _ACTION_NAMES = {name.lower(): name for name in (*ACTIONS, *ACCOUNT_ACTIONS)} | 
     "delete": "DeleteObject",
     "list": "ListBucket",
 }
-_APPLIED = Returned(None, "All nodes that are up apply the change.")
+_APPLIED_RESPONSE = ResponseSpec(None, "All nodes that are up apply the change.")
 
 
 class _PolicyDocument(msgspec.Struct, rename="pascal"):
@@ -111,14 +111,14 @@ class PoliciesApi:
         "Keys",
         path=KEY_ID,
         body=_PolicyDocument,
-        answers={204: _APPLIED},
-        errors=(NoSuchKey, NotOffered, PolicyError),
+        responses={204: _APPLIED_RESPONSE},
+        errors=(NoSuchKey, UnsupportedFeature, PolicyError),
     )
-    async def set_key_policy(self, request: Request, key_id: str) -> Answer:
+    async def set_key_policy(self, request: Request, key_id: str) -> HttpResponse:
         """Replace the identity policy of an access key."""
         read_query(request, NO_PARAMETERS)
         reject_unsupported_headers(request.head.fields)
-        data = await read_small(request, POLICY_BYTES_MAX, "policy")
+        data = await read_small_body(request, POLICY_BYTES_MAX, "policy")
         request.access.confirm()
         require_json(request.head.fields)
         try:
@@ -126,61 +126,61 @@ class PoliciesApi:
         except BadText as error:
             raise PolicyError(f"The policy {error}.") from None
         await self.keys.set_policy(decode_path(key_id.encode()), policy)
-        return Answer(204, [])
+        return HttpResponse(204, [])
 
     @app.route("/v1/keys/<key_id>/policy", methods=["DELETE"])
-    @describe("Keys", path=KEY_ID, answers={204: _APPLIED}, errors=(NoSuchKey,))
-    async def remove_key_policy(self, request: Request, key_id: str) -> Answer:
+    @describe("Keys", path=KEY_ID, responses={204: _APPLIED_RESPONSE}, errors=(NoSuchKey,))
+    async def remove_key_policy(self, request: Request, key_id: str) -> HttpResponse:
         """Remove the identity policy of an access key. Its grants stay."""
         read_query(request, NO_PARAMETERS)
         reject_unsupported_headers(request.head.fields)
         await self.keys.set_policy(decode_path(key_id.encode()), None)
-        return Answer(204, [])
+        return HttpResponse(204, [])
 
     @app.route("/v1/keys/<key_id>/import", methods=["PUT"])
     @describe(
         "Keys",
         path=KEY_ID,
         body=_KeyImport,
-        answers={200: ImportResult},
-        errors=(KeyExists, NotOffered, PolicyError),
+        responses={200: ImportResult},
+        errors=(KeyExists, UnsupportedFeature, PolicyError),
     )
-    async def import_minio_key(self, request: Request, key_id: str) -> Answer:
+    async def import_minio_key(self, request: Request, key_id: str) -> HttpResponse:
         """Create or update a key that is enabled in MinIO. Changes made here are kept."""
         params = await read_json(request, _KeyImport, 2 * KEY_POLICY_BYTES_MAX)
         expires_ms = (
-            None if params.expires is None else read_end_ms(params.expires, self.wall_clock())
+            None if params.expires is None else read_expiry_ms(params.expires, self.wall_clock())
         )
         policy = KeyPolicy(
             tuple(sorted(params.policies.items())), params.session_policy, params.user
         )
         new_key = NewKey(decode_path(key_id.encode()), params.secret)
         author = access_of(request).as_key_author()
-        return json_answer(await import_key(self.keys, new_key, expires_ms, policy, author))
+        return json_response(await import_key(self.keys, new_key, expires_ms, policy, author))
 
     @app.route("/v1/keys/<key_id>/disable", methods=["POST"])
     @describe(
         "Keys",
         path=KEY_ID,
         body=_KeyDisabling,
-        answers={204: _APPLIED},
-        errors=(KeyExists, NoSuchKey, NotOffered),
+        responses={204: _APPLIED_RESPONSE},
+        errors=(KeyExists, NoSuchKey, UnsupportedFeature),
     )
-    async def disable_minio_key(self, request: Request, key_id: str) -> Answer:
+    async def disable_minio_key(self, request: Request, key_id: str) -> HttpResponse:
         """Disable an imported key until it is imported again."""
         params = await read_json(request, _KeyDisabling)
         await disable_key(self.keys, decode_path(key_id.encode()), params.secret)
-        return Answer(204, [])
+        return HttpResponse(204, [])
 
     @app.route("/v1/keys/<key_id>/check", methods=["POST"])
     @describe(
         "Keys",
         path=KEY_ID,
         body=_AccessCheck,
-        answers={200: _CheckResult},
+        responses={200: _CheckResult},
         errors=(NoSuchKey, NoSuchBucket, PolicyError),
     )
-    async def check_access(self, request: Request, key_id: str) -> Answer:
+    async def check_access(self, request: Request, key_id: str) -> HttpResponse:
         """Check whether an access key may make a request, and return the reason."""
         params = await read_json(request, _AccessCheck)
         access_key_id = decode_path(key_id.encode())
@@ -190,7 +190,9 @@ class PoliciesApi:
         if access_key_id not in self.keys.table.keys:
             raise NoSuchKey(access_key_id)
         decision = await self._decide(access_key_id, action, params, missing_keys)
-        return json_answer(_CheckResult(decision.is_allowed, decision.reason, sorted(missing_keys)))
+        return json_response(
+            _CheckResult(decision.is_allowed, decision.reason, sorted(missing_keys))
+        )
 
     async def _decide(
         self, key_id: str, action: str, params: _AccessCheck, missing_keys: set[str]
@@ -206,9 +208,11 @@ class PoliciesApi:
             return Decision(False, f"the state of the key, which {state}")
         # Afterwards, this mapping also has the keys that the policies have tested.
         assumed_values: dict[str, str | None] = defaultdict(lambda: None)
-        assumed_values.update((read_key(name), value) for name, value in params.context.items())
+        assumed_values.update(
+            (read_condition_key(name), value) for name, value in params.context.items()
+        )
         if version_id := assumed_values.get("s3:versionid"):
-            action = OF_VERSIONS.get(action, action)
+            action = VERSION_ACTIONS.get(action, action)
         bucket = Bucket(params.bucket)
         permissions: list[ObjectPermissions | None] = []
         if action in ACTIONS:

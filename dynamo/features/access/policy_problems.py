@@ -24,12 +24,12 @@ PROBLEMS_MAX = 100
 FINDINGS_MAX = 5
 """Maximum number of sentences per problem."""
 
-_REVIEW = Remedy(
+_REVIEW_REMEDY = Remedy(
     "Check that the policy admits the clients that you intend. To clear this note, select them by "
     "a condition on aws:PrincipalType (User or Anonymous) or aws:username instead. In a bucket "
     'policy, combine it with the Principal "*".'
 )
-_CORRECT = Remedy("Correct or remove these statements, and set the policy again.")
+_CORRECT_REMEDY = Remedy("Correct or remove these statements, and set the policy again.")
 
 _StoredPolicy = tuple[str, str, str]
 """The kind of a policy's holder ("bucket" or "key"), its name, and the policy's text."""
@@ -49,16 +49,16 @@ class PolicyProblems:
     keys: AccessKeys
     issuers: IssuerNames | None = None
     _claims: ClaimReview | None = None
-    _reviewed: dict[_StoredPolicy, list[Problem]] = attrs.field(factory=dict)
+    _problem_cache: dict[_StoredPolicy, list[Problem]] = attrs.field(factory=dict)
 
     def problems(self) -> Iterator[Problem]:
         claims = self._update_claims()
-        cache = self._reviewed
-        self._reviewed = {
-            policy: cache[policy] if policy in cache else list(_review(*policy, claims))
+        cache = self._problem_cache
+        self._problem_cache = {
+            policy: cache[policy] if policy in cache else list(_review_policy(*policy, claims))
             for policy in self._list_policies()
         }
-        return islice(chain.from_iterable(self._reviewed.values()), PROBLEMS_MAX)
+        return islice(chain.from_iterable(self._problem_cache.values()), PROBLEMS_MAX)
 
     def review_claims(self, key_id: str, policy: KeyPolicy) -> list[str]:
         """Return the warnings about a key's policy that depend on issuers and other keys."""
@@ -81,7 +81,7 @@ class PolicyProblems:
                 for document in _parse_with_claims(key.policy)
             )
             self._claims = ClaimReview(qualifiers, policies)
-            self._reviewed = {}
+            self._problem_cache = {}
         return self._claims
 
     def _list_policies(self) -> Iterator[_StoredPolicy]:
@@ -101,7 +101,7 @@ def _parse_with_claims(policy: KeyPolicy) -> list[Policy]:
     return []
 
 
-def _review(
+def _review_policy(
     holder_type: str, name: str, text: str, claims: ClaimReview | None
 ) -> Iterator[Problem]:
     def report(code: str, summary: str, findings: list[str], remedy: Remedy) -> Problem:
@@ -111,12 +111,14 @@ def _review(
     is_bucket_policy = holder_type == "bucket"
     with suppress(PolicyError):  # A later release may have stored it.
         policy = parse_policy(text, name) if is_bucket_policy else parse_identity_policy(text)
-        if corrections := list_corrections(policy, is_of_bucket=is_bucket_policy):
+        if corrections := list_corrections(policy, is_bucket_policy=is_bucket_policy):
             summary = "matches other clients than before release 0.6.0"
-            yield report("policy_corrected", summary, corrections, _REVIEW)
+            yield report("policy_corrected", summary, corrections, _REVIEW_REMEDY)
         # S3 cannot return warnings. Those of a key's policy are shown with that policy.
         warnings = list_warnings(policy) if is_bucket_policy else []
         if claims is not None:
             warnings += claims.list_warnings(policy, None if is_bucket_policy else name)
         if warnings:
-            yield report("policy_ineffective", "may not work as intended", warnings, _CORRECT)
+            yield report(
+                "policy_ineffective", "may not work as intended", warnings, _CORRECT_REMEDY
+            )

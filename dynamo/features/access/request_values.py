@@ -16,7 +16,7 @@ from dynamo.features.access.rules.signature_v4 import ClientSignature
 from dynamo.http.query import parse_query
 from dynamo.http.request import Request
 from dynamo.kernel.model.formats.versions import is_id
-from dynamo.rest.conditional_requests import OF_WRITES, quote_tags
+from dynamo.rest.conditional_requests import WRITE_PRECONDITIONS, quote_etags
 
 
 class LazyContext(msgspec.Struct):
@@ -59,7 +59,7 @@ def _read_context(
         user_agent=decode_value(fields.get(b"user-agent")),
         auth_type=auth_type,
         signature_version=None if signature is None else signature.version,
-        signed_at=None if signature is None else signature.made,
+        signed_at=None if signature is None else signature.signed_at,
         payload_hash=decode_value(payload_hash),
     )
 
@@ -74,7 +74,7 @@ def _find_tls_version(request: Request) -> str | None:
 def read_rest_arguments(request: Request, *, is_listing: bool) -> Arguments:
     """Parse the arguments of a request on the API port. Only those of its route count."""
     fields = request.head.fields
-    if not request.head.query and OF_WRITES.isdisjoint(fields):
+    if not request.head.query and WRITE_PRECONDITIONS.isdisjoint(fields):
         return NO_ARGUMENTS
     route = request.description
     query = {
@@ -103,4 +103,4 @@ def normalize_count(text: str | None) -> str | None:
 
 
 def normalize_etags(header: bytes | None) -> str | None:
-    return quote_tags(decode_value(header)) if header else None
+    return quote_etags(decode_value(header)) if header else None

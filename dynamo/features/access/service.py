@@ -30,9 +30,11 @@ class AccessControl:
         config = preparation.config
         coordinator = kernel.coordinator
         view = kernel.cluster.view
-        self.asks_for_keys = config.access == "keys" or (
+        self.requires_keys = config.access == "keys" or (
             # Clients of an older cluster have no keys, and an upgrade must not lock them out.
-            config.access is None and config.is_exposed and not kernel.storage.node_state.is_older
+            config.access is None
+            and config.is_exposed
+            and not kernel.storage.node_state.predates_access_keys
         )
         self.keys = AccessKeys(coordinator.buckets, sealing, kernel.env.random_bytes)
         self.setup = AccessSetup(
@@ -40,11 +42,11 @@ class AccessControl:
             self.keys,
             view,
             kernel.env.reactor,
-            self.asks_for_keys,
+            self.requires_keys,
             kernel.env.in_thread,
         )
         self.policy_problems = PolicyProblems(self.keys)
-        self.security = CredentialSchemes(is_open=not self.asks_for_keys)
+        self.security = CredentialSchemes(is_open=not self.requires_keys)
         self.credentials = Credentials(
             self.keys,
             kernel.cluster.agreed_clock,
@@ -56,7 +58,7 @@ class AccessControl:
         gate = AccessGate(
             self.credentials, kernel.storage.buckets, view, config.limits.key_share, coordinator
         )
-        self.gate = gate if self.asks_for_keys else None
+        self.gate = gate if self.requires_keys else None
 
     def routes(self) -> tuple[ApiRoutes, ...]:
         """Return the routes for keys, grants, policies, presigned URLs and `/v1/access`."""
@@ -66,12 +68,12 @@ class AccessControl:
             self.keys, self._kernel.coordinator, cluster.agreed_clock, self.policy_problems
         )
         s3 = None if config.advertise.s3 is None else str(config.advertise.s3)
-        nodes = partial(_addresses, cluster.view)
+        nodes = partial(_list_api_addresses, cluster.view)
         policies = PoliciesApi(self.keys, self.gate, cluster.agreed_clock)
         return keys_api.app, policies.app, AccessApi(keys_api, s3, config.cluster.name, nodes).app
 
 
-def _addresses(view: Membership) -> Iterator[str]:
+def _list_api_addresses(view: Membership) -> Iterator[str]:
     """Yield the API addresses of live nodes, this node first."""
     nodes = sorted(host_statuses(view.members()), key=lambda node: node.name != host_of(view.name))
     return (node.api for node in nodes if node.liveness == "alive")

@@ -23,7 +23,13 @@ from twisted.internet.defer import Deferred
 from dynamo.config.first_start import Preparation
 from dynamo.config.schema import ConfigError
 from dynamo.config.secret_folder import SecretFolder
-from dynamo.config.suggested_commands import credential, curl, invitation, list_manual_steps, login
+from dynamo.config.suggested_commands import (
+    format_credential,
+    format_curl_command,
+    format_invite_command,
+    format_login_command,
+    list_manual_steps,
+)
 from dynamo.errors import DynamoError
 from dynamo.features.access.keys import AccessKeys, FormerToken, NewKey, token_digest
 from dynamo.features.access.messages import TokenDelivery, TokenReply
@@ -33,18 +39,18 @@ from dynamo.kernel.model.formats.entries import ADMIN
 from dynamo.log import is_private, make_logger
 from dynamo.runtime.paths import exists
 from dynamo.runtime.repeater import Repeater
-from dynamo.runtime.worker_threads import Run, run_here
+from dynamo.runtime.worker_threads import Executor, run_inline
 
-SOON_S = 0.5
+RETRY_S = 0.5
 """Retry interval until setup is complete."""
 
-LATER_S = 60.0
+RECHECK_S = 60.0
 """Recheck interval after setup, in case the cluster secret has changed."""
 
 SPARE_AFTER_S = 2.0
 """How long a joined node waits for an existing admin token before generating one."""
 
-FILE_S = 1.0
+FILE_POLL_S = 1.0
 """Polling interval for `secrets/admin`."""
 
 FIRST_KEY = "first_key"
@@ -60,9 +66,9 @@ class AccessSetup:
     keys: AccessKeys
     view: Membership
     clock: Any
-    asks_for_keys: bool
+    requires_keys: bool
 
-    in_thread: Run = run_here
+    in_thread: Executor = run_inline
 
     _offers_token: bool = False
     """True while `secrets/admin` holds a generated token that the cluster has not confirmed."""
@@ -73,7 +79,7 @@ class AccessSetup:
     _deleted_file: bool = False
     """True if this process deleted an outdated token file, and may still receive the new token."""
 
-    _shown_key: str = ""
+    _logged_key_id: str = ""
     """ID of the first key as logged by this node, or ""."""
 
     _token: str = attrs.field(init=False, repr=False)
@@ -92,10 +98,10 @@ class AccessSetup:
         self._token_poller = Repeater(self.clock, self._poll_token_file)
 
     def start(self) -> None:
-        if self.asks_for_keys or self.preparation.config.cluster.secrets:
-            self._poller.wake(SOON_S)
-        if self.asks_for_keys and self.preparation.folder is not None:
-            self._token_poller.wake(FILE_S)
+        if self.requires_keys or self.preparation.config.cluster.secrets:
+            self._poller.wake(RETRY_S)
+        if self.requires_keys and self.preparation.folder is not None:
+            self._token_poller.wake(FILE_POLL_S)
 
     def stop(self) -> None:
         self._poller.stop()
@@ -103,11 +109,11 @@ class AccessSetup:
 
     async def _poll(self) -> float:
         try:
-            return LATER_S if self.view.joined and await self._set_up() else SOON_S
+            return RECHECK_S if self.view.joined and await self._set_up() else RETRY_S
         except DynamoError as error:
             # Too few members may be up. Clients with keys are served anyway.
             log.debug("Access keys are not set up yet: {why}", why=error)
-            return SOON_S
+            return RETRY_S
 
     async def _poll_token_file(self) -> float:
         """Poll `secrets/admin` for a token written by an operator."""
@@ -119,7 +125,7 @@ class AccessSetup:
             if self._seen_token != error.problem:
                 log.warn("The admin token is unchanged: {why}", why=error.problem)
             self._seen_token = error.problem
-            return FILE_S
+            return FILE_POLL_S
         # If this process has written the file meanwhile, the token may be outdated.
         if (
             isinstance(token, str)
@@ -128,9 +134,9 @@ class AccessSetup:
         ):
             self._token = self._seen_token = token
             self._poller.wake()
-        return FILE_S
+        return FILE_POLL_S
 
-    async def _use_own_token(self) -> None:
+    async def _install_file_token(self) -> None:
         """Install the token from `secrets/admin`, or delete the file if the token is retired."""
         token = self._token
         folder = self.preparation.folder
@@ -154,8 +160,8 @@ class AccessSetup:
     async def _update_file(self, token: str) -> TokenReply:
         """Store the cluster's current token in `secrets/admin`, if this node keeps that file."""
         folder = self.preparation.folder
-        if folder is not None and (self._deleted_file or exists(folder.where / "admin")):
-            admin_entry = await self.keys.buckets.latest(ADMIN)
+        if folder is not None and (self._deleted_file or exists(folder.path / "admin")):
+            admin_entry = await self.keys.buckets.read_latest(ADMIN)
             if admin_entry.properties.entry == token_digest(token):
                 folder.write("admin", f"{token}\n")
                 self._token = self._seen_token = token
@@ -166,36 +172,36 @@ class AccessSetup:
         """Run the outstanding setup steps. Return False if another run is needed soon."""
         keys = self.keys
         await keys.rewrap()
-        if not self.asks_for_keys:
+        if not self.requires_keys:
             return True
         if self._joined_at is None:
             self._joined_at = self.clock.seconds()
         needs_token = bool(self.preparation.spare_admin_token) and not keys.has_admin_token
         is_early = self.clock.seconds() < self._joined_at + SPARE_AFTER_S
         if self._token and not keys.is_admin_token(self._token):
-            await self._use_own_token()
+            await self._install_file_token()
         elif self._offers_token or (needs_token and not is_early):
-            await self._use_spare_token()
+            await self._install_spare_token()
         if self._installed_token and not keys.is_admin_token(self.preparation.spare_admin_token):
             self._withdraw_token()
-        if keys.lacks_first and not self.preparation.config.bootstrap.key_id:
-            first_key = await keys.make_first()
+        if keys.needs_first_key and not self.preparation.config.bootstrap.key_id:
+            first_key = await keys.make_first_key()
             if first_key is not None:
                 announce_first_key(self.preparation, first_key)
-                self._shown_key = first_key.id
+                self._logged_key_id = first_key.id
             return False
-        if self._shown_key not in ("", keys.table.first_key):
+        if self._logged_key_id not in ("", keys.table.first_key):
             log.warn(
                 "The first access key of the cluster is {first}, which another node created "
                 "concurrently and stored in its secrets/first_key. {shown} is also valid, but "
                 "does not own the buckets that were created without a key.",
                 first=keys.table.first_key,
-                shown=self._shown_key,
+                shown=self._logged_key_id,
             )
-            self._shown_key = ""
+            self._logged_key_id = ""
         return not needs_token
 
-    async def _use_spare_token(self) -> None:
+    async def _install_spare_token(self) -> None:
         """Install a generated admin token, unless another node installs one first."""
         token = self.preparation.spare_admin_token
         folder = SecretFolder(self.preparation.config.node.data_dir)
@@ -236,7 +242,7 @@ def log_new_cluster(preparation: Preparation) -> None:
     if not config.listen.cluster.is_loopback:
         if is_private():
             instruction = "run this command there"
-            command = invitation(config)
+            command = format_invite_command(config)
         else:
             instruction = "run the output of this command there"
             command = "dynamo invite"
@@ -254,13 +260,13 @@ def log_new_cluster(preparation: Preparation) -> None:
 
 def log_admin_token(preparation: Preparation, token: str) -> None:
     """Log where the admin token is, with a command that uses it."""
-    file = SecretFolder(preparation.config.node.data_dir).where / "admin"
-    shell_word = credential(token, None if is_private() else file)
+    file = SecretFolder(preparation.config.node.data_dir).path / "admin"
+    shell_word = format_credential(token, None if is_private() else file)
     log.info(
         "The admin token of the cluster is in {file}. It is needed to manage nodes and keys. To "
         "log in with it:",
         file=str(file),
-        commands=[login(preparation, "DYNAMO_ADMIN_TOKEN", shell_word)],
+        commands=[format_login_command(preparation, "DYNAMO_ADMIN_TOKEN", shell_word)],
     )
 
 
@@ -280,14 +286,14 @@ def announce_first_key(preparation: Preparation, first_key: NewKey) -> None:
             why=error.problem,
         )
         return
-    shell_word = credential(secret, None if is_private() else folder.where / FIRST_KEY)
+    shell_word = format_credential(secret, None if is_private() else folder.path / FIRST_KEY)
     log.info(
         "This is the first access key of the cluster, {key_id}. It can create buckets, and is in "
         "{file}. These commands create a bucket and log in with the key:",
         key_id=first_key.id,
-        file=str(folder.where / FIRST_KEY),
+        file=str(folder.path / FIRST_KEY),
         commands=[
-            curl(preparation, shell_word, "PUT", "/v1/buckets/first"),
-            login(preparation, "DYNAMO_KEY", shell_word),
+            format_curl_command(preparation, shell_word, "PUT", "/v1/buckets/first"),
+            format_login_command(preparation, "DYNAMO_KEY", shell_word),
         ],
     )

@@ -10,9 +10,9 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.features.access.messages import TokenDelivery
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.replica.fan_out import ask_members
+from dynamo.kernel.replica.fan_out import query_members
 
-DELIVERY_S = 3.0
+DELIVERY_TIMEOUT_S = 3.0
 """Timeout for a member to update `secrets/admin`."""
 
 
@@ -20,4 +20,4 @@ async def deliver_token(view: ClusterView, clock: IReactorTime, token: str) -> N
     """Send the token that the cluster has just accepted to all members that are up."""
     names = {view.name, *view.layout.names()} - {*view.protocol.members_before(TokenDelivery.since)}
     recipients = filter(view.is_healthy, sorted(names))
-    await ask_members(view, clock, recipients, TokenDelivery(token), DELIVERY_S)
+    await query_members(view, clock, recipients, TokenDelivery(token), DELIVERY_TIMEOUT_S)

@@ -7,12 +7,19 @@ import re
 import attrs
 import msgspec
 
-from dynamo.errors import BadRequest, MissingChunks, NoSuchMember, NotReady, PeerFault, Refused
+from dynamo.errors import (
+    BadRequest,
+    MissingChunks,
+    NoSuchMember,
+    NotReady,
+    OperationRefused,
+    PeerFault,
+)
 from dynamo.features.aside.messages import AsideDiscard, AsideList, AsidePage, AsideRead
 from dynamo.features.aside.service import find_export_fault
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, Returned, about, describe
+from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.coordinator.requests import ReadResult
@@ -25,9 +32,12 @@ from dynamo.rest.json_body import read_json
 from dynamo.rest.object_response import Binary, stream_body
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 
-_MEMBER = about(str, "A node or process in `/v1/cluster`. By default the one that answers.")
-_LISTING: Named = {"member": _MEMBER, "cursor": about(str, "The `cursor` of the last response.")}
-_CONTENT: Named = {"member": _MEMBER}
+_MEMBER = documented(str, "A node or process in `/v1/cluster`. By default the one that answers.")
+_LISTING_PARAMETERS: ParameterTypes = {
+    "member": _MEMBER,
+    "cursor": documented(str, "The `cursor` of the last response."),
+}
+_CONTENT_PARAMETERS: ParameterTypes = {"member": _MEMBER}
 _ID = re.compile("(?:[0-9a-f]{2}){0,500}")
 
 _HEADERS = [
@@ -37,7 +47,7 @@ _HEADERS = [
 ]
 _MEMBER_ERRORS = (
     NoSuchMember,
-    Refused("not_alive", "The member is down. With `members_too_old`, upgrade it."),
+    OperationRefused("not_alive", "The member is down. With `members_too_old`, upgrade it."),
 )
 _NO_FILE = ("no_such_file", "The member has no such set-aside file. List its files again.", 404)
 _CHANGED = ("aside_changed", "More files were set aside since the listing. Look at them first.")
@@ -65,28 +75,32 @@ class AsideApi:
     app = ApiRoutes()
 
     @app.route("/v1/aside", methods=["GET"])
-    @describe("Cluster", query=_LISTING, answers={200: AsidePage}, errors=_MEMBER_ERRORS)
-    async def list_set_aside(self, request: Request) -> Answer:
+    @describe(
+        "Cluster", query=_LISTING_PARAMETERS, responses={200: AsidePage}, errors=_MEMBER_ERRORS
+    )
+    async def list_set_aside(self, request: Request) -> HttpResponse:
         """List the files that a member has set aside after a rollback of its data directory."""
-        query = read_query(request, _LISTING)
+        query = read_query(request, _LISTING_PARAMETERS)
         op = AsideList(_parse_id(query.get("cursor", "")))
-        return json_answer((await self._call_member(query.get("member"), op)).page)
+        return json_response((await self._call_member(query.get("member"), op)).page)
 
     @app.route("/v1/aside/files/<file_id>", methods=["GET"])
     @describe(
         "Cluster",
-        path={"file_id": about(str, "The `id` of a listed file.")},
-        query=_CONTENT,
-        answers={200: Returned({"application/octet-stream": Binary}, "The content of the file.")},
+        path={"file_id": documented(str, "The `id` of a listed file.")},
+        query=_CONTENT_PARAMETERS,
+        responses={
+            200: ResponseSpec({"application/octet-stream": Binary}, "The content of the file.")
+        },
         errors=(
             *_MEMBER_ERRORS,
             BadRequest(*_NO_FILE),
-            Refused("not_exportable", "The content is lost, or cannot be decrypted."),
+            OperationRefused("not_exportable", "The content is lost, or cannot be decrypted."),
         ),
     )
-    async def read_set_aside(self, request: Request, file_id: str) -> Answer | None:
+    async def read_set_aside(self, request: Request, file_id: str) -> HttpResponse | None:
         """Download a set-aside file, verified and decrypted."""
-        query = read_query(request, _CONTENT)
+        query = read_query(request, _CONTENT_PARAMETERS)
         coordinator = self.kernel.coordinator
         local_name = self.kernel.cluster.view.name
         member = query.get("member") or local_name
@@ -94,10 +108,10 @@ class AsideApi:
         if file is None:
             raise BadRequest(*_NO_FILE)
         if reason := find_export_fault(file):
-            raise Refused("not_exportable", reason)
+            raise OperationRefused("not_exportable", reason)
         size = file.version.size
         if not size:
-            return Answer(200, [*_HEADERS], b"")
+            return HttpResponse(200, [*_HEADERS], b"")
         coordinator.replicas.require_joined()
         source = ReadResult(
             # Chunks are found by their digests. Only fragments need a bucket that still exists.
@@ -116,36 +130,36 @@ class AsideApi:
             reason = "A part of it is corrupt or missing on all reachable nodes."
             if file.version.coded:
                 reason = "It was erasure-coded, and too few of its fragments are left."
-            raise Refused("not_exportable", reason) from None
+            raise OperationRefused("not_exportable", reason) from None
         return None
 
     @app.route("/v1/aside/discard", methods=["POST"])
     @describe(
         "Cluster",
         body=_Discard,
-        answers={200: _Discarded},
-        errors=(*_MEMBER_ERRORS, Refused(*_CHANGED)),
+        responses={200: _Discarded},
+        errors=(*_MEMBER_ERRORS, OperationRefused(*_CHANGED)),
     )
-    async def discard_set_aside(self, request: Request) -> Answer:
+    async def discard_set_aside(self, request: Request) -> HttpResponse:
         """Permanently delete the set-aside files of a member."""
         read_query(request, NO_PARAMETERS)
         body = await read_json(request, _Discard)
         reply = await self._call_member(body.member, AsideDiscard(body.stamp))
         if reply.has_changed:
-            raise Refused(*_CHANGED)
-        return json_answer(_Discarded(reply.is_done))
+            raise OperationRefused(*_CHANGED)
+        return json_response(_Discarded(reply.is_done))
 
     async def _call_member(self, member: str | None, op: PeerRequest[Reply]) -> Reply:
         view = self.kernel.cluster.view
         name = member or view.name
         if name != view.name:
-            if not (view.layout.knows(name) or may_be_up(view, name)):
+            if not (view.layout.has_member(name) or may_be_up(view, name)):
                 raise NoSuchMember(name)
             if not may_be_up(view, name):
-                raise Refused("not_alive", f"{name} is down. Start it, and try again.")
+                raise OperationRefused("not_alive", f"{name} is down. Start it, and try again.")
             if UNKNOWN < view.protocol.version_of(name) < op.since:
                 reason = f"{name} runs a release before 0.7.0, which sets no files aside."
-                raise Refused("members_too_old", reason)
+                raise OperationRefused("members_too_old", reason)
         try:
             return await view.replica(name).call(op)
         except PeerFault as error:

@@ -14,14 +14,14 @@ import click
 from blake3 import blake3
 
 from dynamo.client.completion import complete_member
-from dynamo.client.failure import NOT_ALLOWED, NOT_THERE, WRONG_USE, Failure
-from dynamo.client.local_target import Sink, TargetFolder
-from dynamo.client.node_client import BLOCK, NodeAnswer, NodeClient, read_all
+from dynamo.client.failure import EXIT_DENIED, EXIT_NOT_FOUND, EXIT_USAGE, Failure
+from dynamo.client.local_target import DownloadSink, TargetFolder
+from dynamo.client.node_client import BLOCK_BYTES, NodeAnswer, NodeClient, read_all
 from dynamo.client.paging import paginate
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
-from dynamo.client.terminal import Bar
+from dynamo.client.terminal import ProgressBar
 from dynamo.runtime.paths import exists, has_entries
-from dynamo.text.phrases import format_count, names, printable, size
+from dynamo.text.phrases import format_count, printable, render_names, render_size
 from dynamo.text.timestamps import timestamp
 
 if TYPE_CHECKING:
@@ -31,8 +31,8 @@ Json = dict[str, Any]
 
 INDEX = "index.jsonl"
 
-_node = click.argument("name", metavar="NODE", shell_complete=complete_member)
-_prefix = click.option(
+_node_argument = click.argument("name", metavar="NODE", shell_complete=complete_member)
+_prefix_option = click.option(
     "--prefix", default="", metavar="BUCKET/KEY", help="Only the files whose names begin with this."
 )
 
@@ -47,28 +47,31 @@ def command() -> None:
 
 
 @command.command("list")
-@_node
-@_prefix
+@_node_argument
+@_prefix_option
 @with_cluster
-def list_all(session: Session, name: str, prefix: str) -> None:
+def list_set_aside(session: Session, name: str, prefix: str) -> None:
     """List the set-aside files of a node. With --json, print one object per line."""
-    node = _Node(session, name)
+    node = _NodeFiles(session, name)
     count = 0
     for file in node.list_files(prefix):
         count += 1
         if session.as_json:
             click.echo(json.dumps(file, ensure_ascii=False))
         else:
-            line = f"{timestamp(file['modified_ms'])}  {size(file['size']):>9}  {_label(file)}"
+            line = (
+                f"{timestamp(file['modified_ms'])}  {render_size(file['size']):>9}  "
+                f"{_format_label(file)}"
+            )
             click.echo(printable(f"{line}  {file['fault']}".rstrip()))
     click.echo(f"Listed {format_count(count, 'set-aside file')}.", err=True)
     node.require_complete()
 
 
 @command.command()
-@_node
+@_node_argument
 @click.argument("folder", type=click.Path(file_okay=False))
-@_prefix
+@_prefix_option
 @with_cluster
 def export(session: Session, name: str, folder: str, prefix: str) -> None:
     """Save the set-aside files of a node in a new local folder.
@@ -79,12 +82,12 @@ def export(session: Session, name: str, folder: str, prefix: str) -> None:
     The exit status is 0 only if all files were verified and saved.
     """
     if has_entries(folder or ".", if_unknown=True):
-        raise Failure(f"{printable(folder)} is not an empty folder. Name a new one.", WRONG_USE)
-    node = _Node(session, name)
+        raise Failure(f"{printable(folder)} is not an empty folder. Name a new one.", EXIT_USAGE)
+    node = _NodeFiles(session, name)
     saved_count = 0
     failed_count = 0
-    with TargetFolder(folder) as target, Bar(session.timing) as bar:
-        index = target.begin(INDEX)
+    with TargetFolder(folder) as target, ProgressBar(session.timing) as bar:
+        index = target.begin_file(INDEX)
         try:
             for file in node.list_files(prefix):
                 _export_file(node.client, target, file)
@@ -93,7 +96,7 @@ def export(session: Session, name: str, folder: str, prefix: str) -> None:
                 failed_count += bool(file["fault"])
                 bar.show(f"Exported {format_count(saved_count, 'file')}.")
         finally:
-            target.end(index, complete=True)
+            target.end_file(index, complete=True)
     os.sync()  # The operator may discard the originals next.
     if session.as_json:
         click.echo(json.dumps({"exported": saved_count, "failed": failed_count}))
@@ -104,36 +107,36 @@ def export(session: Session, name: str, folder: str, prefix: str) -> None:
 
 
 @command.command()
-@_node
+@_node_argument
 @with_yes
 @with_cluster
 def discard(session: Session, name: str, yes: bool) -> None:
     """Permanently delete all set-aside files of a node."""
-    node = _Node(session, name)
+    node = _NodeFiles(session, name)
     pages = {}
     for member in node.members:
-        with node.noting_outage(member):
+        with node.record_outage(member):
             if (page := node.fetch_page(member, {}).json())["stamp"] is not None:
                 pages[member] = page
     count = format_count(sum(page["count"] for page in pages.values()), "set-aside file")
     if pages:
-        total = size(sum(page["size"] for page in pages.values()))
+        total = render_size(sum(page["size"] for page in pages.values()))
         warning = f"This deletes {count} ({total}) of {printable(name)} for good."
         confirm(f"{warning} No other node has a copy. Continue?", yes)
     for member, page in pages.items():
         body = {"member": member, "stamp": page["stamp"]}
-        while not node.client.ask("POST", "/v1/aside/discard", body=body).json()["done"]:
+        while not node.client.request("POST", "/v1/aside/discard", body=body).json()["done"]:
             pass
     click.echo(f"Discarded {count}.", err=True)
     node.require_complete()
 
 
-class _Node:
+class _NodeFiles:
     """The member processes of one node. One that is down does not hide the files of the others."""
 
     def __init__(self, session: Session, name: str) -> None:
         self.client = session.client()
-        nodes = self.client.cluster().json()["members"]
+        nodes = self.client.fetch_cluster().json()["members"]
         self.members = [
             process["name"]
             for node in nodes
@@ -141,19 +144,20 @@ class _Node:
             if name in (node["name"], process["name"])
             and (process["liveness"] in ("alive", "suspect") or process.get("partitions"))
         ]
-        self._unread: list[str] = []
+        self._outages: list[str] = []
         if not self.members:
-            member_names = names([node["name"] for node in nodes])
+            member_names = render_names([node["name"] for node in nodes])
             raise Failure(
-                f"There is no node {printable(name)}. The members are {member_names}.", NOT_THERE
+                f"There is no node {printable(name)}. The members are {member_names}.",
+                EXIT_NOT_FOUND,
             )
 
     def fetch_page(self, member: str, position: dict[str, str]) -> NodeAnswer:
-        return self.client.ask("GET", "/v1/aside", {"member": member, **position})
+        return self.client.request("GET", "/v1/aside", {"member": member, **position})
 
     def list_files(self, prefix: str) -> Iterator[Json]:
         for member in self.members:
-            with self.noting_outage(member):
+            with self.record_outage(member):
                 fetch = partial(self.fetch_page, member)
                 for page in paginate(fetch, parameter="cursor", field="cursor"):
                     for file in page.json()["files"]:
@@ -161,7 +165,7 @@ class _Node:
                             yield {"member": member, **file}
 
     @contextmanager
-    def noting_outage(self, member: str) -> Iterator[None]:
+    def record_outage(self, member: str) -> Iterator[None]:
         try:
             yield
         except Failure as failure:
@@ -169,14 +173,14 @@ class _Node:
                 raise Failure("This node runs a release before 0.7.0. Use another one.") from None
             if failure.code not in ("not_alive", "not_ready"):
                 raise
-            self._unread.append(f"{printable(member)} could not be asked: {failure.message}")
+            self._outages.append(f"{printable(member)} could not be asked: {failure.message}")
 
     def require_complete(self) -> None:
-        if self._unread:
-            raise Failure("\n".join(self._unread))
+        if self._outages:
+            raise Failure("\n".join(self._outages))
 
 
-def _label(file: Json) -> str:
+def _format_label(file: Json) -> str:
     name = f"{file['bucket']}/{file['key']}"
     if file["version_id"]:
         return f"{name} (version {file['version_id']})"
@@ -187,17 +191,17 @@ def _export_file(client: NodeClient, target: TargetFolder, file: Json) -> None:
     """Save a file and set its `path`, or else set its `fault`."""
     try:
         if not file["fault"]:
-            file["path"] = _save(client, target, file)
+            file["path"] = _save_file(client, target, file)
     except Failure as failure:
         is_down = failure.is_temporary or failure.code == "not_alive"
-        if failure.ends_all or failure.exit_code == NOT_ALLOWED or is_down:
+        if failure.ends_all or failure.exit_code == EXIT_DENIED or is_down:
             raise
         file["fault"] = failure.message
     if file["fault"]:
-        click.echo(printable(f"Not exported: {_label(file)}. {file['fault']}"), err=True)
+        click.echo(printable(f"Not exported: {_format_label(file)}. {file['fault']}"), err=True)
 
 
-def _save(client: NodeClient, target: TargetFolder, file: Json) -> str:
+def _save_file(client: NodeClient, target: TargetFolder, file: Json) -> str:
     """Download a file to the first of its possible paths that is free and valid, and return it."""
     suffix = blake3(f"{file['member']} {file['id']}".encode()).hexdigest()[:24]
     preferred_path = f"files/{file['bucket']}/{file['key']}"
@@ -205,31 +209,33 @@ def _save(client: NodeClient, target: TargetFolder, file: Json) -> str:
     for path in () if file["is_internal"] else (preferred_path, f"{preferred_path}~{suffix}"):
         if not exists(os.path.join(target.path, path), if_unknown=True):
             with suppress(Failure, UnicodeError):
-                draft = target.begin(path)
+                draft = target.begin_file(path)
                 break
     if draft is None:
         path = f"other/{suffix}"
-        draft = target.begin(path)
+        draft = target.begin_file(path)
     query = urlencode({"member": file["member"]})
     is_complete = False
     try:
-        receive = partial(_receive, client, file, draft)
+        receive = partial(_receive_file, client, file, draft)
         client.exchange("GET", f"/v1/aside/files/{file['id']}?{query}", {}, receive)
         is_complete = True
     finally:
-        target.end(draft, complete=is_complete)
+        target.end_file(draft, complete=is_complete)
     return path
 
 
-def _receive(client: NodeClient, file: Json, sink: Sink, response: StreamedResponse) -> None:
+def _receive_file(
+    client: NodeClient, file: Json, sink: DownloadSink, response: StreamedResponse
+) -> None:
     if response.status != 200:
-        raise client.failure(read_all(response))
+        raise client.make_failure(read_all(response))
     digest = blake3()
     remaining_bytes = file["size"]
     try:
         # A node aborts the response at a lost chunk. A retry would take the node for dead.
         with suppress(OSError):
-            while remaining_bytes >= 0 and (block := response.read(BLOCK)):
+            while remaining_bytes >= 0 and (block := response.read(BLOCK_BYTES)):
                 sink.write(block)
                 digest.update(block)
                 remaining_bytes -= len(block)

@@ -12,7 +12,7 @@ from dynamo.features.aside import messages
 from dynamo.features.encryption.service import key_kind
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import format_process, host_of
-from dynamo.kernel.model.formats.metadata import shown_meta
+from dynamo.kernel.model.formats.metadata import visible_meta
 from dynamo.kernel.model.formats.versions import NULL, version_id_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.replica.local import Handler
@@ -38,8 +38,8 @@ class AsideService:
     def handlers(self) -> dict[type[AnyRequest], Handler]:
         call = self.kernel.storage.records.preloader.call
         return {
-            messages.AsideList: lambda op: call(partial(self._list, op.start)),
-            messages.AsideRead: lambda op: call(partial(self._read, op.id)),
+            messages.AsideList: lambda op: call(partial(self._list_page, op.start)),
+            messages.AsideRead: lambda op: call(partial(self._read_file, op.id)),
             messages.AsideDiscard: lambda op: Deferred.fromCoroutine(self._discard(op.stamp)),
         }
 
@@ -70,7 +70,7 @@ class AsideService:
             ),
         )
 
-    def _list(self, start: bytes) -> messages.AsideListReply:
+    def _list_page(self, start: bytes) -> messages.AsideListReply:
         view = self.kernel.storage.records.engine.view()
         entries: list[messages.AsideEntry] = []
         chunk_count = 0
@@ -79,14 +79,14 @@ class AsideService:
             if len(entries) >= PAGE_FILES or chunk_count >= PAGE_CHUNKS:
                 cursor = file_id.hex()
                 break
-            entries.append(_describe(view, file_id, file))
+            entries.append(_make_entry(view, file_id, file))
             chunk_count += len(file.version.chunks)
         totals = set_aside.read_totals(view)
         stamp = totals.stamp if set_aside.has_rows(view) else None
         page = messages.AsidePage(totals.files, totals.size, stamp, entries, cursor)
         return messages.AsideListReply(page)
 
-    def _read(self, file_id: bytes) -> messages.AsideReadReply:
+    def _read_file(self, file_id: bytes) -> messages.AsideReadReply:
         files = set_aside.walk_files(self.kernel.storage.records.engine.view(), file_id)
         found_id, file = next(files, (b"", None))
         return messages.AsideReadReply(file if found_id == file_id else None)
@@ -118,7 +118,7 @@ def find_export_fault(file: SetAsideFile) -> str:
     return ""
 
 
-def _describe(view: View, file_id: bytes, file: SetAsideFile) -> messages.AsideEntry:
+def _make_entry(view: View, file_id: bytes, file: SetAsideFile) -> messages.AsideEntry:
     key = file.key.decode(errors="replace")
     version_id = version_id_of(key)
     return messages.AsideEntry(
@@ -131,6 +131,6 @@ def _describe(view: View, file_id: bytes, file: SetAsideFile) -> messages.AsideE
         modified_ms=wall_ms_of(file.version.stamp),
         etag=file.version.etag,
         content_type=file.version.content_type,
-        meta=shown_meta(file.version.meta),
+        meta=visible_meta(file.version.meta),
         fault=find_export_fault(file),
     )

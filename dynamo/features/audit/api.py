@@ -11,42 +11,48 @@ import msgspec
 from dynamo.errors import BadRequest
 from dynamo.features.audit.messages import AuditSearch
 from dynamo.features.audit.rules import (
-    DELETING,
+    DELETE_KINDS,
     NUMBER_MAX,
     SHARES,
     AuditEntry,
     AuditQuery,
     Kind,
-    Place,
-    merge_findings,
+    SortKey,
+    merge_entries,
 )
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, about, describe
+from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of
-from dynamo.ops.cluster.survey import SilentNode, ask_all_members, count_members
-from dynamo.rest.parameters import PAGE_LIMIT, Moment, read_count, read_query
+from dynamo.ops.cluster.survey import SilentNode, count_members, query_all_members
+from dynamo.rest.parameters import PAGE_LIMIT, Timestamp, read_count, read_query
 from dynamo.text.timestamps import read_moment, timestamp
 
 PAGE_MAX = 1000
-FOUND_MAX = 10_000
+ENTRIES_MAX = 10_000
 """Maximum entries requested from all members together."""
 
 REPLY_TIMEOUT_S = 8.0
 
-FILE_AND_KEY: Named = {
-    "file": about(str, "Filter by file (`BUCKET/KEY`), bucket (`BUCKET/`) or `BUCKET/PREFIX/`."),
-    "key": about(str, "Filter by access key ID or name."),
+FILE_AND_KEY: ParameterTypes = {
+    "file": documented(
+        str, "Filter by file (`BUCKET/KEY`), bucket (`BUCKET/`) or `BUCKET/PREFIX/`."
+    ),
+    "key": documented(str, "Filter by access key ID or name."),
 }
-_PARAMETERS: Named = {
+_PARAMETERS: ParameterTypes = {
     **FILE_AND_KEY,
-    "issuer": about(str, "Filter by the name or URL of the issuer that confirmed the subject."),
-    "since": about(str, "Start of the time range, such as `2026-12-24T18:00:00Z`, or `2h` ago."),
-    "until": about(str, "End of the time range."),
-    "only": about(Literal["deletes"], "Only deletes of files, versions and buckets."),
-    "start_after": about(str, "The `next` value of the previous page."),
+    "issuer": documented(
+        str, "Filter by the name or URL of the issuer that confirmed the subject."
+    ),
+    "since": documented(
+        str, "Start of the time range, such as `2026-12-24T18:00:00Z`, or `2h` ago."
+    ),
+    "until": documented(str, "End of the time range."),
+    "only": documented(Literal["deletes"], "Only deletes of files, versions and buckets."),
+    "start_after": documented(str, "The `next` value of the previous page."),
     **PAGE_LIMIT,
 }
 
@@ -56,7 +62,7 @@ class _Dropped(msgspec.Struct):
 
     node: str
     kind: Kind
-    before: Moment
+    before: Timestamp
 
 
 class _AuditPage(msgspec.Struct):
@@ -78,8 +84,8 @@ class AuditApi:
     app = ApiRoutes()
 
     @app.route("/v1/audit", methods=["GET"])
-    @describe("Cluster", query=_PARAMETERS, answers={200: _AuditPage})
-    async def search_audit_log(self, request: Request) -> Answer:
+    @describe("Cluster", query=_PARAMETERS, responses={200: _AuditPage})
+    async def search_audit_log(self, request: Request) -> HttpResponse:
         """Search the audit logs of all nodes."""
         params = read_query(request, _PARAMETERS)
         coordinator = self.coordinator
@@ -87,8 +93,8 @@ class AuditApi:
         cursor = _read_cursor(params.get("start_after"))
         query = _read_search(params, cursor[0], coordinator.wall_ms() / 1000)
         # Request one extra, because a member's first entry may repeat the previous page.
-        member_limit = max(min(limit, FOUND_MAX // count_members(coordinator.view)), 1) + 1
-        replies, silent_nodes = await ask_all_members(
+        member_limit = max(min(limit, ENTRIES_MAX // count_members(coordinator.view)), 1) + 1
+        replies, silent_nodes = await query_all_members(
             coordinator.view,
             coordinator.clock,
             AuditSearch(query, member_limit),
@@ -96,7 +102,7 @@ class AuditApi:
         )
         silent_nodes = [member for member in silent_nodes if host_of(member.node) not in replies]
         member_entries = {name: reply.entries for name, reply in replies.items()}
-        entries, next_cursor = merge_findings(member_entries, member_limit, cursor, limit)
+        entries, next_cursor = merge_entries(member_entries, member_limit, cursor, limit)
         if issuer := params.get("issuer"):
             url = self.find_issuer_url(issuer)
             entries = [entry for entry in entries if entry.has_issuer(issuer, url)]
@@ -106,7 +112,7 @@ class AuditApi:
             for kind, number in reply.beginnings.items()
             if kind in query.kinds and number > query.least
         ]
-        return json_answer(
+        return json_response(
             _AuditPage(
                 entries,
                 next_cursor and f"{next_cursor[0]}-{next_cursor[1]}",
@@ -116,7 +122,7 @@ class AuditApi:
         )
 
 
-def read_file(params: Mapping[str, str]) -> str:
+def read_file_filter(params: Mapping[str, str]) -> str:
     """Parse the `file` parameter. A name without a slash means a whole bucket."""
     file = params.get("file", "")
     return f"{file}/" if file and "/" not in file else file
@@ -128,8 +134,10 @@ def _read_search(params: Mapping[str, str], max_number: int, now: float) -> Audi
     min_number = _read_time(params, "since", now)[0] * 1000 if "since" in params else 0
     if "until" in params:
         max_number = min(max_number, _read_time(params, "until", now)[1] * 1000 + 999)
-    kinds = DELETING if "only" in params else tuple(SHARES)
-    return AuditQuery(read_file(params), params.get("key", ""), kinds, min_number, max_number)
+    kinds = DELETE_KINDS if "only" in params else tuple(SHARES)
+    return AuditQuery(
+        read_file_filter(params), params.get("key", ""), kinds, min_number, max_number
+    )
 
 
 def _read_time(params: Mapping[str, str], name: str, now: float) -> tuple[int, int]:
@@ -139,7 +147,7 @@ def _read_time(params: Mapping[str, str], name: str, now: float) -> tuple[int, i
         raise BadRequest("bad_parameter", f"{name} {error}.") from None
 
 
-def _read_cursor(text: str | None) -> Place:
+def _read_cursor(text: str | None) -> SortKey:
     if text is None:
         return NUMBER_MAX, ""
     number, _, name = text.partition("-")

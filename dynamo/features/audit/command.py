@@ -7,17 +7,24 @@ from typing import Any
 
 import click
 
-from dynamo.client.failure import NOT_THERE, TRY_LATER, WRONG_USE, Failure
+from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_TEMPFAIL, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeAnswer
 from dynamo.client.paging import paginate
-from dynamo.client.paths import STORED_PATH, read_path
+from dynamo.client.paths import STORED_PATH, parse_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import print_table
-from dynamo.text.phrases import MISSING, format_access_key, format_count, moment, names, printable
+from dynamo.text.phrases import (
+    MISSING,
+    format_access_key,
+    format_count,
+    printable,
+    render_names,
+    render_time,
+)
 from dynamo.text.timestamps import read_moment, timestamp
 
-PAGE = 1000
-HEAD = ("TIME", "BY", "ACTION", "TARGET", "FROM", "NODE")
+PAGE_SIZE = 1000
+COLUMNS = ("TIME", "BY", "ACTION", "TARGET", "FROM", "NODE")
 
 ID_CHARS = 8
 """Key ID characters to show, enough to distinguish keys with the same name."""
@@ -65,7 +72,7 @@ def command(
     """
     client = session.client()
     now = session.timing.wall()
-    target = None if path is None else read_path(path)
+    target = None if path is None else parse_path(path)
     query = {name: _read_time(name, text, now) for name, text in times.items() if text is not None}
     query |= {"file": f"{target.bucket}/{target.key}"} if target else {}
     query |= ({"key": key} if key else {}) | ({"only": "deletes"} if deletes else {})
@@ -74,13 +81,15 @@ def command(
     silent_nodes = dict[str, str]()
 
     def fetch_page(position: dict[str, str]) -> NodeAnswer:
-        params = {**query, **position, "limit": str(min(limit - len(entries), PAGE))}
-        return client.ask("GET", "/v1/audit", params, accept=(404,))
+        params = {**query, **position, "limit": str(min(limit - len(entries), PAGE_SIZE))}
+        return client.request("GET", "/v1/audit", params, accept=(404,))
 
     for response in paginate(fetch_page):
         if response.status == 404:
-            raise Failure("This node runs an older release. Select another with --node.", NOT_THERE)
-        session.print_or_say(response, "")
+            raise Failure(
+                "This node runs an older release. Select another with --node.", EXIT_NOT_FOUND
+            )
+        session.report_result(response, "")
         page = response.json()
         entries += page["entries"]
         silent_nodes |= {member["node"]: member["why"] for member in page["silent"]}
@@ -88,31 +97,34 @@ def command(
             break
     if not session.as_json:
         if entries:
-            print_table(HEAD, [_row(entry, now) for entry in entries], wrapped="BY ACTION TARGET")
+            print_table(
+                COLUMNS, [_format_row(entry, now) for entry in entries], wrapped="BY ACTION TARGET"
+            )
         else:
             advice = " For a prefix, end the path with a slash." * bool(
                 target and not target.is_folder
             )
             click.echo(f"No matching entries.{advice}", err=True)
-        for warning in _remarks(entries, page, now):
+        for warning in _list_warnings(entries, page, now):
             click.echo(warning, err=True)
     if silent_nodes:
         reasons = "; ".join(
-            f"{names([node for node in silent_nodes if silent_nodes[node] == reason])}: {reason}"
+            f"{render_names([node for node in silent_nodes if silent_nodes[node] == reason])}: "
+            f"{reason}"
             for reason in dict.fromkeys(silent_nodes.values())
         )
-        message = f"The entries of {names(list(silent_nodes))} are missing"
-        raise Failure(f"{message} ({printable(reasons)}).", TRY_LATER)
+        message = f"The entries of {render_names(list(silent_nodes))} are missing"
+        raise Failure(f"{message} ({printable(reasons)}).", EXIT_TEMPFAIL)
 
 
 def _read_time(option: str, text: str, now: float) -> str:
     try:
         return timestamp(read_moment(text, now, is_local=True)[option == "until"])
     except ValueError as error:
-        raise Failure(f"--{option} {text!r} {error}.", WRONG_USE) from None
+        raise Failure(f"--{option} {text!r} {error}.", EXIT_USAGE) from None
 
 
-def _row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
+def _format_row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
     action = entry["action"]
     target = entry.get("file") or entry["target"]
     if bucket_action := _BUCKET_ACTIONS.get((action, entry["status"])):
@@ -135,10 +147,10 @@ def _row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
     name = entry.get("name", "")
     if name not in ("", key) and len(key) > 2 * ID_CHARS:
         key = f"{key[:ID_CHARS]}…"
-    time_text = moment(entry["time"], now, with_seconds=True)
+    time_text = render_time(entry["time"], now, with_seconds=True)
     client = format_access_key(key, name)
     if "subject" in entry:
-        client = f"{_name_holder(entry)} as {client}"
+        client = f"{_format_holder(entry)} as {client}"
     return (
         time_text,
         client,
@@ -149,13 +161,13 @@ def _row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
     )
 
 
-def _name_holder(entry: Mapping[str, Any]) -> str:
+def _format_holder(entry: Mapping[str, Any]) -> str:
     issuer = f" at {entry['issuer_name']}" if "issuer_name" in entry else ""
     display_name = f" ({entry['display_name']})" if "display_name" in entry else ""
     return f"{entry['subject']}{issuer}{display_name}"
 
 
-def _remarks(entries: list[Any], page: Mapping[str, Any], now: float) -> Iterable[str]:
+def _list_warnings(entries: list[Any], page: Mapping[str, Any], now: float) -> Iterable[str]:
     """Yield warnings about entries that may be missing from the output."""
     if page["next"] is not None:
         yield "There may be older entries. --limit shows more."
@@ -170,6 +182,8 @@ def _remarks(entries: list[Any], page: Mapping[str, Any], now: float) -> Iterabl
                 _KINDS.get(eviction["kind"], eviction["kind"] + "s"), []
             ).append(eviction)
     for kind, evictions in evictions_by_kind.items():
-        nodes = names([eviction["node"] for eviction in evictions])
+        nodes = render_names([eviction["node"] for eviction in evictions])
         cutoff = max(eviction["before"] for eviction in evictions)
-        yield f"The log of {nodes} was full, and lacks {kind} from before {moment(cutoff, now)}."
+        yield (
+            f"The log of {nodes} was full, and lacks {kind} from before {render_time(cutoff, now)}."
+        )

@@ -18,7 +18,7 @@ from dynamo.errors import StorageFault
 from dynamo.features.audit.messages import AuditReply, AuditSearch
 from dynamo.features.audit.requests import entries_of, is_notable
 from dynamo.features.audit.rules import AuditEntry
-from dynamo.features.audit.segments import Segments
+from dynamo.features.audit.segments import AuditSegments
 from dynamo.http.request import Request
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.hosts import host_of
@@ -31,11 +31,11 @@ from dynamo.text.timestamps import timestamp
 REFUSALS_MAX = 10
 """Rate limit per second for logging denied requests, which any client can trigger."""
 
-GATHER_S = 0.02
-WAITING_MAX = 20_000
+FLUSH_DELAY_S = 0.02
+BUFFERED_MAX = 20_000
 """Maximum number of buffered entries."""
 
-_SECOND = 1_000_000
+_US_PER_S = 1_000_000
 
 
 @attrs.define(eq=False)
@@ -45,28 +45,30 @@ class AuditLog:
     config: Config
     env: Environment
 
-    _segments: Segments = attrs.field(init=False)
-    _copy: LogFile | None = attrs.field(init=False)
+    _segments: AuditSegments = attrs.field(init=False)
+    _external_file: LogFile | None = attrs.field(init=False)
     """The optional file `log.audit`, for external log collectors."""
 
-    _waiting: list[AuditEntry] = attrs.field(factory=list)
+    _buffer: list[AuditEntry] = attrs.field(factory=list)
     _timer: IDelayedCall | None = None
-    _writing: Lock = attrs.field(factory=Lock)
-    _searching: Lock = attrs.field(factory=Lock)
-    _number: int = 0
-    _second: int = 0
-    _refusals: int = 0
+    _write_lock: Lock = attrs.field(factory=Lock)
+    _search_lock: Lock = attrs.field(factory=Lock)
+    _last_number: int = 0
+    _refusal_second: int = 0
+    _refusal_count: int = 0
 
-    _left_out: int = 0
+    _dropped_count: int = 0
     _fault: str = ""
     """The last write error, or ""."""
 
     def __attrs_post_init__(self) -> None:
         log = self.config.log
         node = self.config.node
-        self._segments = Segments(self.env.audit_folder, log.audit_bytes, node.name, node.processes)
+        self._segments = AuditSegments(
+            self.env.audit_folder, log.audit_bytes, node.name, node.processes
+        )
         try:
-            self._copy = None if log.audit is None else LogFile(str(log.audit))
+            self._external_file = None if log.audit is None else LogFile(str(log.audit))
         except OSError as error:
             problem = f"{log.audit} cannot be written ({error.strerror}); give a file in a folder"
             raise ConfigError(
@@ -110,7 +112,7 @@ class AuditLog:
     def flush(self) -> Deferred[None]:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
-        return self._writing.run(self._write)
+        return self._write_lock.run(self._write)
 
     async def search(self, request: AuditSearch) -> AuditReply:
         """Search the local audit log. Raise `StorageFault` if it cannot be read."""
@@ -119,11 +121,13 @@ class AuditLog:
             raise StorageFault("keeps no audit log, because its log.audit_bytes is 0")
 
         def search_segments() -> AuditReply:
-            return AuditReply(segments.search(request.query, request.limit), segments.beginnings())
+            return AuditReply(
+                segments.search(request.query, request.limit), segments.first_retained_numbers()
+            )
 
         await self.flush()
         try:
-            return await self._searching.run(self.env.in_thread, search_segments)
+            return await self._search_lock.run(self.env.in_thread, search_segments)
         except OSError as error:
             raise StorageFault(f"cannot read its audit log ({error.strerror})") from error
 
@@ -141,46 +145,48 @@ class AuditLog:
             )
 
     def _add(self, entry: AuditEntry) -> None:
-        now_us = int(self.env.wall_clock() * _SECOND)
+        now_us = int(self.env.wall_clock() * _US_PER_S)
         is_rate_limited = entry.outcome == "refused" or (entry.kind, entry.key) == (
             "refusal",
             "nobody",
         )
-        if is_rate_limited and not self._may_record_refusal(now_us // _SECOND):
-            self._left_out += 1
+        if is_rate_limited and not self._claim_refusal_slot(now_us // _US_PER_S):
+            self._dropped_count += 1
             return
-        if len(self._waiting) >= WAITING_MAX:
-            self._left_out = self._left_out + 1
+        if len(self._buffer) >= BUFFERED_MAX:
+            self._dropped_count = self._dropped_count + 1
             self._fault = "its disk does not keep up"
             return
-        self._number = self._number + 1 if 0 <= self._number - now_us < _SECOND else now_us
-        entry.number = self._number
-        entry.time = timestamp(self._number // 1000)
-        entry.left_out, self._left_out = self._left_out, 0
-        if self._timer is None or not (self._timer.active() or self._waiting):
-            self._timer = self.env.reactor.callLater(GATHER_S, self.flush)
-        self._waiting.append(entry)
+        self._last_number = (
+            self._last_number + 1 if 0 <= self._last_number - now_us < _US_PER_S else now_us
+        )
+        entry.number = self._last_number
+        entry.time = timestamp(self._last_number // 1000)
+        entry.left_out, self._dropped_count = self._dropped_count, 0
+        if self._timer is None or not (self._timer.active() or self._buffer):
+            self._timer = self.env.reactor.callLater(FLUSH_DELAY_S, self.flush)
+        self._buffer.append(entry)
 
-    def _may_record_refusal(self, second: int) -> bool:
-        if second != self._second:
-            self._second = second
-            self._refusals = 0
-        self._refusals += 1
-        return self._refusals <= REFUSALS_MAX
+    def _claim_refusal_slot(self, second: int) -> bool:
+        if second != self._refusal_second:
+            self._refusal_second = second
+            self._refusal_count = 0
+        self._refusal_count += 1
+        return self._refusal_count <= REFUSALS_MAX
 
     async def _write(self) -> None:
-        entries, self._waiting = self._waiting, []
+        entries, self._buffer = self._buffer, []
         if not entries:
             return
         try:
             await self.env.in_thread(lambda: self._store(entries))
             self._fault = ""
         except OSError as error:
-            self._left_out += sum(1 + entry.left_out for entry in entries)
+            self._dropped_count += sum(1 + entry.left_out for entry in entries)
             self._fault = error.strerror or type(error).__name__
 
     def _store(self, entries: list[AuditEntry]) -> None:
-        if self._copy is not None:
-            self._copy.write(msgspec.json.Encoder().encode_lines(entries).decode())
+        if self._external_file is not None:
+            self._external_file.write(msgspec.json.Encoder().encode_lines(entries).decode())
         if self._segments.limit:
             self._segments.append(entries)

@@ -7,7 +7,7 @@ from urllib.parse import unquote
 
 from msgspec.structs import replace
 
-from dynamo.features.audit.rules import REFUSED, AuditEntry, Kind, outcome_of
+from dynamo.features.audit.rules import REFUSED_STATUSES, AuditEntry, Kind, outcome_of
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
 from dynamo.kernel.model.formats.authors import decode_author
@@ -16,10 +16,10 @@ from dynamo.rest.permissions import permissions_of
 TARGET_CHARS_MAX = 1400
 """Long enough for a route, a bucket name and a key."""
 
-_OF_CHANGES = ("admin", "own bucket", "make bucket", "configure", "DeleteBucket")
+_CHANGE_PERMISSIONS = ("admin", "own bucket", "make bucket", "configure", "DeleteBucket")
 """Permissions that identify a route as a configuration change."""
 
-_END_OF_BUCKET = (
+_BUCKET_DELETE_ACTIONS = (
     "DeleteBucket",
     "DELETE /v1/buckets/<bucket>",
     "POST /delete/bucket/",
@@ -29,11 +29,11 @@ _END_OF_BUCKET = (
 
 def is_notable(request: Request) -> bool:
     """Return True for deletes, denied requests and configuration changes."""
-    if request.deletions or request.code in REFUSED:
+    if request.deletions or request.code in REFUSED_STATUSES:
         return True
     if request.audit_note is not None:
         return request.audit_note.is_change
-    return request.method not in SAFE_METHODS and request.description.needs in _OF_CHANGES
+    return request.method not in SAFE_METHODS and request.description.needs in _CHANGE_PERMISSIONS
 
 
 def entries_of(request: Request) -> Iterator[AuditEntry]:
@@ -65,7 +65,7 @@ def describe_request(request: Request) -> AuditEntry:
     is_anonymous_change = request.access.kind == "nobody" and kind == "change"
     if 400 <= status < 500 or (is_anonymous_change and outcome_of(status) != "done"):
         kind = "refusal"
-    elif action in _END_OF_BUCKET:
+    elif action in _BUCKET_DELETE_ACTIONS:
         kind = "delete"
     client = permissions_of(request)
     author = decode_author(client.author())

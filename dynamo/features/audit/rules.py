@@ -19,13 +19,13 @@ SHARES: Mapping[Kind, float] = {
 }
 """Each kind's share of the log capacity, so that a flood of one kind cannot evict the others."""
 
-DELETING: tuple[Kind, ...] = ("delete", "expiry")
-REFUSED = (401, 403)
+DELETE_KINDS: tuple[Kind, ...] = ("delete", "expiry")
+REFUSED_STATUSES = (401, 403)
 NUMBER_MAX = (1 << 63) - 1
 
 _ABOVE_NAMES = "~"
 
-Place = tuple[int, str]
+SortKey = tuple[int, str]
 """An entry's cluster-wide sort key: (sequence number, member name)."""
 
 
@@ -117,9 +117,9 @@ class AuditQuery(msgspec.Struct, frozen=True):
 
     def prefilters(self) -> list[list[bytes]]:
         """Return substrings for prefiltering: a matching line contains one from each list."""
-        filters = [[_quoted(self.key), _quoted(f"({self.key})")[1:]]] if self.key else []
+        filters = [[_json_string(self.key), _json_string(f"({self.key})")[1:]]] if self.key else []
         if self.file:
-            filters.append([_quoted(self.file)[:-1], _quoted(self._bucket)])
+            filters.append([_json_string(self.file)[:-1], _json_string(self._bucket)])
         return filters
 
     @property
@@ -136,19 +136,22 @@ def outcome_of(status: int) -> Outcome:
     """Map an HTTP status to an audit outcome. 0 means that no response was sent."""
     if not status:
         return "unknown"
-    return "refused" if status in REFUSED else "failed" if status >= 400 else "done"
+    return "refused" if status in REFUSED_STATUSES else "failed" if status >= 400 else "done"
 
 
-def merge_findings(
-    member_entries: Mapping[str, Sequence[AuditEntry]], member_limit: int, cursor: Place, limit: int
-) -> tuple[list[AuditEntry], Place | None]:
+def merge_entries(
+    member_entries: Mapping[str, Sequence[AuditEntry]],
+    member_limit: int,
+    cursor: SortKey,
+    limit: int,
+) -> tuple[list[AuditEntry], SortKey | None]:
     """Merge the members' results into a page below `cursor`. Return it and the next cursor.
 
     A member that returned `member_limit` entries may have more, so the page must end at its last
     entry. Duplicates from members of the same host are removed.
     """
     last_keys = [
-        _place(entries[-1], name)
+        _sort_key(entries[-1], name)
         for name, entries in member_entries.items()
         if len(entries) >= member_limit
     ]
@@ -156,7 +159,9 @@ def merge_findings(
     if page_end and page_end >= cursor:  # A member returned only entries with the cursor's number.
         page_end = cursor[0] - 1, _ABOVE_NAMES
     entries_by_key = {
-        _place(entry, name): entry for name, entries in member_entries.items() for entry in entries
+        _sort_key(entry, name): entry
+        for name, entries in member_entries.items()
+        for entry in entries
     }
     keys = sorted(
         (key for key in entries_by_key if key < cursor and not (page_end and key < page_end)),
@@ -166,9 +171,9 @@ def merge_findings(
     return page, keys[limit - 1] if len(keys) > limit else page_end
 
 
-def _place(entry: AuditEntry, sender: str) -> Place:
+def _sort_key(entry: AuditEntry, sender: str) -> SortKey:
     return entry.number, entry.node or sender
 
 
-def _quoted(text: str) -> bytes:
+def _json_string(text: str) -> bytes:
     return msgspec.json.encode(text)

@@ -31,10 +31,10 @@ SEGMENTS_MIN = 4
 BLOCK_BYTES = 4096
 """Minimum disk space used by a file."""
 
-_DROPPED = re.compile(r"([a-z]+)-([0-9]{16})\.dropped")
+_MARKER_NAME = re.compile(r"([a-z]+)-([0-9]{16})\.dropped")
 """Matches the marker file that records the highest evicted sequence number of a kind."""
 
-_NAME = re.compile(r"([a-z]+)-([0-9]{16})(?:-([1-9][0-9]?))?\.log")
+_SEGMENT_NAME = re.compile(r"([a-z]+)-([0-9]{16})(?:-([1-9][0-9]?))?\.log")
 _decode = msgspec.json.Decoder(AuditEntry).decode
 _encode = msgspec.json.Encoder().encode
 
@@ -43,19 +43,19 @@ _encode = msgspec.json.Encoder().encode
 class _OpenSegment:
     name: str
     size: int = 0
-    last: int = 0
+    last_number: int = 0
 
 
 @attrs.define(eq=False)
-class Segments:
+class AuditSegments:
     """One process's access to the audit segments. All `processes` share `limit` bytes."""
 
     folder: Folder
     limit: int
     member: str = ""
     processes: int = 1
-    _open: dict[Kind, _OpenSegment] = attrs.field(factory=dict)
-    _lasts: dict[tuple[str, int], int] = attrs.field(factory=dict)
+    _open_segments: dict[Kind, _OpenSegment] = attrs.field(factory=dict)
+    _last_numbers: dict[tuple[str, int], int] = attrs.field(factory=dict)
     """The number of each searched segment's last entry, by the segment's name and size."""
 
     def append(self, entries: Iterable[AuditEntry]) -> None:
@@ -64,20 +64,20 @@ class Segments:
         try:
             for entry in entries:
                 line = _encode(entry) + b"\n"
-                segment = self._open.get(entry.kind)
+                segment = self._open_segments.get(entry.kind)
                 # A lower sequence number means that the clock stepped backwards.
                 fits = segment and segment.size + len(line) <= self._segment_bytes(entry.kind)
-                if segment is None or not fits or entry.number <= segment.last:
+                if segment is None or not fits or entry.number <= segment.last_number:
                     self._write(lines)
                     self._evict_oldest(entry.kind)
-                    segment = _OpenSegment(self._name(entry))
-                    self._open[entry.kind] = segment
+                    segment = _OpenSegment(self._segment_name(entry))
+                    self._open_segments[entry.kind] = segment
                 segment.size = segment.size + len(line)
-                segment.last = entry.number
+                segment.last_number = entry.number
                 lines.setdefault(segment.name, []).append(line)
             self._write(lines)
         except OSError:
-            self._open.clear()  # An open segment may end in a torn line.
+            self._open_segments.clear()  # An open segment may end in a torn line.
             raise
 
     def search(self, query: AuditQuery, limit: int) -> list[AuditEntry]:
@@ -86,36 +86,37 @@ class Segments:
         names = (
             name
             for kind in query.kinds
-            for first_number, name in _series(sizes, kind)
-            if first_number <= query.most and (self._is_first or self._writer(name) == self.member)
+            for first_number, name in _list_files(sizes, kind)
+            if first_number <= query.most
+            and (self._is_primary or self._writer_name(name) == self.member)
         )
-        for last_number, name in sorted(self._find_lasts(names, sizes), reverse=True):
+        for last_number, name in sorted(self._find_last_numbers(names, sizes), reverse=True):
             if last_number < query.least or (
                 len(entries) == limit and last_number < entries[-1].number
             ):
                 break
-            matches = list(islice(_matches(self.folder.read(name), query), limit))
+            matches = list(islice(_scan_entries(self.folder.read(name), query), limit))
             for entry in matches:
-                entry.node = self._writer(name)
+                entry.node = self._writer_name(name)
             entries = nlargest(limit, [*entries, *matches], key=attrgetter("number", "node"))
         return entries
 
-    def beginnings(self) -> dict[Kind, int]:
+    def first_retained_numbers(self) -> dict[Kind, int]:
         """Return the lowest retained sequence number for each kind that has had evictions."""
-        sizes = self.folder.sizes() if self._is_first else {}
-        markers_by_kind = ((kind, _series(sizes, kind, _DROPPED)) for kind in SHARES)
+        sizes = self.folder.sizes() if self._is_primary else {}
+        markers_by_kind = ((kind, _list_files(sizes, kind, _MARKER_NAME)) for kind in SHARES)
         return {kind: markers[-1][0] + 1 for kind, markers in markers_by_kind if markers}
 
     @property
-    def _is_first(self) -> bool:
+    def _is_primary(self) -> bool:
         return not index_of(self.member)
 
-    def _name(self, first_entry: AuditEntry) -> str:
-        process = "" if self._is_first else f"-{index_of(self.member) + 1}"
+    def _segment_name(self, first_entry: AuditEntry) -> str:
+        process = "" if self._is_primary else f"-{index_of(self.member) + 1}"
         return f"{first_entry.kind}-{first_entry.number:016d}{process}.log"
 
-    def _writer(self, name: str) -> str:
-        match = _NAME.fullmatch(name)
+    def _writer_name(self, name: str) -> str:
+        match = _SEGMENT_NAME.fullmatch(name)
         return member_name(host_of(self.member), int(match[3]) - 1 if match and match[3] else 0)
 
     def _write(self, lines: dict[str, list[bytes]]) -> None:
@@ -131,7 +132,7 @@ class Segments:
         """Delete the oldest segments of a kind, so that one more fits for each process."""
         sizes = self.folder.sizes()
         needed_bytes = self._segment_bytes(kind) * self.processes
-        disk_sizes = {name: max(sizes[name], BLOCK_BYTES) for _, name in _series(sizes, kind)}
+        disk_sizes = {name: max(sizes[name], BLOCK_BYTES) for _, name in _list_files(sizes, kind)}
         used_bytes = sum(disk_sizes.values())
         capacity_bytes = self.limit * SHARES[kind]
         if self.folder.free_bytes() < RESERVE_BYTES:
@@ -139,10 +140,10 @@ class Segments:
             capacity_bytes = min(capacity_bytes, max(used_bytes, SEGMENTS_MIN * needed_bytes))
         if used_bytes + needed_bytes <= capacity_bytes:
             return
-        markers = _series(sizes, kind, _DROPPED)
+        markers = _list_files(sizes, kind, _MARKER_NAME)
         # Sort by last entry: an idle process's old segment may contain recent entries.
         for last_number, name in sorted(
-            (self._last(name, sizes[name]), name) for name in disk_sizes
+            (self._read_last_number(name, sizes[name]), name) for name in disk_sizes
         ):
             if used_bytes + needed_bytes <= capacity_bytes:
                 break
@@ -154,36 +155,40 @@ class Segments:
         for _, name in markers[:-1]:
             self.folder.remove(name)
 
-    def _find_lasts(self, names: Iterable[str], sizes: dict[str, int]) -> list[tuple[int, str]]:
+    def _find_last_numbers(
+        self, names: Iterable[str], sizes: dict[str, int]
+    ) -> list[tuple[int, str]]:
         """Return the last number and the name of each segment. Read only changed segments."""
         cache = {
-            segment: self._lasts[segment] for segment in sizes.items() if segment in self._lasts
+            segment: self._last_numbers[segment]
+            for segment in sizes.items()
+            if segment in self._last_numbers
         }
         last_numbers = []
         for name in names:
             segment = name, sizes[name]
-            cache[segment] = cache.get(segment) or self._last(*segment)
+            cache[segment] = cache.get(segment) or self._read_last_number(*segment)
             last_numbers.append((cache[segment], name))
-        self._lasts = cache
+        self._last_numbers = cache
         return last_numbers
 
-    def _last(self, name: str, size: int) -> int:
+    def _read_last_number(self, name: str, size: int) -> int:
         """Return the number of a segment's last entry, 0 if it has none."""
         for start in (max(size - BLOCK_BYTES, 0), 0):
-            for entry in _matches(self.folder.read(name, start), AuditQuery()):
+            for entry in _scan_entries(self.folder.read(name, start), AuditQuery()):
                 return entry.number
         return 0
 
 
-def _series(
-    names: Iterable[str], kind: Kind, pattern: re.Pattern[str] = _NAME
+def _list_files(
+    names: Iterable[str], kind: Kind, pattern: re.Pattern[str] = _SEGMENT_NAME
 ) -> list[tuple[int, str]]:
     """Return sorted (sequence number, file name) pairs for a kind's segments or markers."""
     matches = filter(None, map(pattern.fullmatch, names))
     return sorted((int(match[2]), match[0]) for match in matches if match[1] == kind)
 
 
-def _matches(data: bytes, query: AuditQuery) -> Iterator[AuditEntry]:
+def _scan_entries(data: bytes, query: AuditQuery) -> Iterator[AuditEntry]:
     """Yield a segment's matching entries, newest first, skipping corrupt lines."""
     prefilters = query.prefilters()
     if not all(any(needle in data for needle in needles) for needles in prefilters):

@@ -9,16 +9,23 @@ from typing import TypeVar, cast
 import attrs
 import msgspec
 
-from dynamo.errors import AccessDenied, BadRequest, MissingChunks, NoSuchBucket, Refused, TooLarge
+from dynamo.errors import (
+    AccessDenied,
+    BadRequest,
+    MissingChunks,
+    NoSuchBucket,
+    OperationRefused,
+    TooLarge,
+)
 from dynamo.features.access.permissions import access_of
 from dynamo.features.backup.catalog import ClusterCatalog
 from dynamo.features.backup.export import CONTENT_MISSING, BackupSource
 from dynamo.features.backup.ingest import BodySection, RestoreTarget
 from dynamo.features.backup.rules import protocol
 from dynamo.features.feed.rules.changes import PositionExpired
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import Returned, RouteDescription, describe
+from dynamo.http.route_description import ResponseSpec, RouteDescription, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.formats.versions import is_id
 from dynamo.kernel.model.names import check_key
@@ -29,13 +36,13 @@ T = TypeVar("T")
 
 _BYTES = {protocol.MEDIA_TYPE: Binary}
 _HEADERS = [(b"Content-Type", protocol.MEDIA_TYPE.encode()), (b"Cache-Control", b"no-store")]
-_ANSWERS = {200: Returned(_BYTES, "A binary response for `dynamo backup`.")}
-_CHANGES = (protocol.EntriesToRestore, protocol.BucketToRestore, protocol.BucketToFinish)
+_RESPONSES = {200: ResponseSpec(_BYTES, "A binary response for `dynamo backup`.")}
+_MUTATING_REQUESTS = (protocol.EntriesToRestore, protocol.BucketToRestore, protocol.BucketToFinish)
 """Requests that change configuration, and are audited as changes."""
 
 
-def _described(*errors: type[PositionExpired] | Refused) -> RouteDescription:
-    return describe("Backups", body=_BYTES, answers=_ANSWERS, errors=(NoSuchBucket, *errors))
+def _describe_route(*errors: type[PositionExpired] | OperationRefused) -> RouteDescription:
+    return describe("Backups", body=_BYTES, responses=_RESPONSES, errors=(NoSuchBucket, *errors))
 
 
 @attrs.define(eq=False)
@@ -47,20 +54,24 @@ class BackupApi:
     app = ApiRoutes()
 
     @app.route("/v1/backup/catalog", methods=["GET"])
-    @describe("Backups", answers=_ANSWERS)
-    async def read_catalog(self, request: Request) -> Answer:
+    @describe("Backups", responses=_RESPONSES)
+    async def read_catalog(self, request: Request) -> HttpResponse:
         """Export all buckets, settings, access keys and permissions, including secrets."""
         access_of(request).require_permanent("back up or restore the cluster")
         read_query(request, NO_PARAMETERS)
-        return await self._export(request, None)
+        return await self._export_catalog(request, None)
 
     @app.route("/v1/backup/catalog", methods=["POST"])
-    @describe("Backups", body=_BYTES, answers=_ANSWERS)
-    async def read_catalog_changes(self, request: Request) -> Answer:
+    @describe("Backups", body=_BYTES, responses=_RESPONSES)
+    async def read_catalog_changes(self, request: Request) -> HttpResponse:
         """Export the same, but of the revocations only some that a backup lacks."""
-        return await self._export(request, await _read(request, protocol.CatalogWanted))
+        return await self._export_catalog(
+            request, await _read_params(request, protocol.CatalogWanted)
+        )
 
-    async def _export(self, request: Request, params: protocol.CatalogWanted | None) -> Answer:
+    async def _export_catalog(
+        self, request: Request, params: protocol.CatalogWanted | None
+    ) -> HttpResponse:
         request.audit_note = AuditNote(is_change=True)
         catalog = await self.catalog.read(params)
         if catalog.sealing_keys and request.access.kind != "admin" and not request.is_local():
@@ -69,45 +80,48 @@ class BackupApi:
                 "This node requires no admin token, so it exports the cluster's keys only to "
                 "clients on its own machine. Run the command there, or set `access: keys`.",
             )
-        return _answer(catalog)
+        return _encode_response(catalog)
 
     @app.route("/v1/backup/changes", methods=["POST"])
-    @_described(PositionExpired)
-    async def list_changed_files(self, request: Request) -> Answer:
+    @_describe_route(PositionExpired)
+    async def list_changed_files(self, request: Request) -> HttpResponse:
         """List the files whose content or metadata has changed."""
-        params = await _read(request, protocol.ChangesWanted)
-        bucket = await self.catalog.find(params)
+        params = await _read_params(request, protocol.ChangesWanted)
+        bucket = await self.catalog.find_bucket(params)
         page = await self.catalog.feed.read(bucket.name, params.position or None, with_minor=True)
         keys = [change.key for change in page.changes]
-        return _answer(protocol.ChangedFiles(keys, page.next, page.has_more, page.is_complete))
+        return _encode_response(
+            protocol.ChangedFiles(keys, page.next, page.has_more, page.is_complete)
+        )
 
     @app.route("/v1/backup/listing", methods=["POST"])
-    @_described()
-    async def list_records(self, request: Request) -> Answer:
+    @_describe_route()
+    async def list_records(self, request: Request) -> HttpResponse:
         """List files with all their versions and siblings."""
-        params = await _read(request, protocol.ListingWanted)
-        source = await self._source(params)
-        return _answer(await source.list_records(params.after, params.until))
+        params = await _read_params(request, protocol.ListingWanted)
+        source = await self._open_source(params)
+        return _encode_response(await source.list_records(params.after, params.until))
 
     @app.route("/v1/backup/records", methods=["POST"])
-    @_described()
-    async def read_records(self, request: Request) -> Answer:
+    @_describe_route()
+    async def read_records(self, request: Request) -> HttpResponse:
         """Read the content of small files, and the chunk digests of large ones."""
-        params = await _read(request, protocol.RecordsWanted)
+        params = await _read_params(request, protocol.RecordsWanted)
         for name in params.names:
             _check_name(*name)
-        source = await self._source(params)
-        return _answer(await source.read_records(params.names))
+        source = await self._open_source(params)
+        return _encode_response(await source.read_records(params.names))
 
     @app.route("/v1/backup/content", methods=["POST"])
-    @_described(
-        Refused("replaced", "The version no longer exists."), Refused("missing", CONTENT_MISSING)
+    @_describe_route(
+        OperationRefused("replaced", "The version no longer exists."),
+        OperationRefused("missing", CONTENT_MISSING),
     )
     async def read_content(self, request: Request) -> None:
         """Read a byte range of a large file as stored, without decrypting it."""
-        params = await _read(request, protocol.ContentWanted)
+        params = await _read_params(request, protocol.ContentWanted)
         _check_name(params.key, params.version_id)
-        source = await self._source(params)
+        source = await self._open_source(params)
         length_header = (b"Content-Length", b"%d" % (params.stop - params.start))
         try:
             async with aclosing(
@@ -118,84 +132,88 @@ class BackupApi:
                         request.begin(200, [*_HEADERS, length_header])
                     await request.send(piece)
         except MissingChunks:
-            raise Refused("missing", CONTENT_MISSING) from None
+            raise OperationRefused("missing", CONTENT_MISSING) from None
 
     @app.route("/v1/backup/verify", methods=["POST"])
-    @_described(Refused("replaced", "The version no longer exists."))
-    async def verify_content(self, request: Request) -> Answer:
+    @_describe_route(OperationRefused("replaced", "The version no longer exists."))
+    async def verify_content(self, request: Request) -> HttpResponse:
         """Check that a byte range of a large file is readable, without sending it."""
-        params = await _read(request, protocol.ContentWanted)
+        params = await _read_params(request, protocol.ContentWanted)
         _check_name(params.key, params.version_id)
         if params.stop - params.start > protocol.SEGMENT_BYTES:
             raise TooLarge("range", protocol.SEGMENT_BYTES)
-        source = await self._source(params)
-        return _answer(await source.is_readable(params))
+        source = await self._open_source(params)
+        return _encode_response(await source.is_readable(params))
 
     @app.route("/v1/backup/entries", methods=["POST"])
-    @_described(Refused("settings_changed", "The access settings changed during the restore."))
-    async def restore_entries(self, request: Request) -> Answer:
+    @_describe_route(
+        OperationRefused("settings_changed", "The access settings changed during the restore.")
+    )
+    async def restore_entries(self, request: Request) -> HttpResponse:
         """Restore access keys, permissions, revocations and remotes."""
-        params = await _read(request, protocol.EntriesToRestore)
-        self.catalog.require_restores()
-        return _answer(await self.catalog.restore_entries(params))
+        params = await _read_params(request, protocol.EntriesToRestore)
+        self.catalog.require_restore_support()
+        return _encode_response(await self.catalog.restore_entries(params))
 
     @app.route("/v1/backup/buckets", methods=["POST"])
-    @_described(Refused("other_bucket", "The cluster has another bucket of this name."))
-    async def begin_bucket(self, request: Request) -> Answer:
+    @_describe_route(
+        OperationRefused("other_bucket", "The cluster has another bucket of this name.")
+    )
+    async def begin_bucket(self, request: Request) -> HttpResponse:
         """Create a bucket from a backup."""
-        params = await _read(request, protocol.BucketToRestore)
-        self.catalog.require_restores()
-        return _answer(await self.catalog.begin_bucket(params))
+        params = await _read_params(request, protocol.BucketToRestore)
+        self.catalog.require_restore_support()
+        return _encode_response(await self.catalog.begin_bucket(params))
 
     @app.route("/v1/backup/files", methods=["POST"])
-    @_described()
-    async def restore_records(self, request: Request) -> Answer:
+    @_describe_route()
+    async def restore_records(self, request: Request) -> HttpResponse:
         """Restore files with their original timestamps and version ids."""
-        params = await _read(request, protocol.RecordsToRestore)
+        params = await _read_params(request, protocol.RecordsToRestore)
         for record in params.records:
             _check_name(record.key, record.version_id)
-        target = await self._target(params)
-        return _answer(await target.restore(params, request.body))
+        target = await self._open_target(params)
+        return _encode_response(await target.restore(params, request.body))
 
     @app.route("/v1/backup/uploads", methods=["POST"])
-    @_described()
-    async def find_upload(self, request: Request) -> Answer:
+    @_describe_route()
+    async def find_upload(self, request: Request) -> HttpResponse:
         """Start or resume the segmented restore of a very large file."""
-        params = await _read(request, protocol.UploadWanted)
+        params = await _read_params(request, protocol.UploadWanted)
         check_key(params.key)
-        target = await self._target(params)
-        return _answer(await target.find_upload(params))
+        target = await self._open_target(params)
+        return _encode_response(await target.find_upload(params))
 
     @app.route("/v1/backup/segments", methods=["POST"])
-    @_described()
-    async def store_segment(self, request: Request) -> Answer:
+    @_describe_route()
+    async def store_segment(self, request: Request) -> HttpResponse:
         """Store a segment of a very large file."""
-        params = await _read(request, protocol.SegmentToStore)
+        params = await _read_params(request, protocol.SegmentToStore)
         check_key(params.key)
-        target = await self._target(params)
+        target = await self._open_target(params)
         await target.store_segment(params, request.body)
-        return _answer(None)
+        return _encode_response(None)
 
     @app.route("/v1/backup/finish", methods=["POST"])
-    @_described()
-    async def finish_bucket(self, request: Request) -> Answer:
+    @_describe_route()
+    async def finish_bucket(self, request: Request) -> HttpResponse:
         """Enable a restored bucket's lifecycle rules, webhooks and mirrors."""
-        await self.catalog.finish_bucket(await _read(request, protocol.BucketToFinish))
-        return _answer(None)
+        await self.catalog.finish_bucket(await _read_params(request, protocol.BucketToFinish))
+        return _encode_response(None)
 
-    async def _source(self, params: protocol.OfBucket) -> BackupSource:
-        return BackupSource(self.catalog.coordinator, await self.catalog.find(params))
+    async def _open_source(self, params: protocol.OfBucket) -> BackupSource:
+        return BackupSource(self.catalog.coordinator, await self.catalog.find_bucket(params))
 
-    async def _target(self, params: protocol.OfBucket) -> RestoreTarget:
-        self.catalog.require_restores()
-        return RestoreTarget(self.catalog.coordinator, await self.catalog.find(params))
+    async def _open_target(self, params: protocol.OfBucket) -> RestoreTarget:
+        self.catalog.require_restore_support()
+        return RestoreTarget(self.catalog.coordinator, await self.catalog.find_bucket(params))
 
 
-async def _read(request: Request, struct_type: type[T]) -> T:
+async def _read_params(request: Request, struct_type: type[T]) -> T:
     """Decode the length-prefixed struct at the start of a request body."""
     access_of(request).require_permanent("back up or restore the cluster")
     read_query(request, NO_PARAMETERS)
-    request.audit_note = AuditNote(is_change=struct_type in _CHANGES)
+    request.audit_note = AuditNote(is_change=struct_type in _MUTATING_REQUESTS)
     size = int.from_bytes(await request.body.read(protocol.LENGTH_BYTES))
     if size > protocol.STRUCT_BYTES_MAX:
         raise TooLarge("request", protocol.STRUCT_BYTES_MAX)
@@ -213,5 +231,5 @@ def _check_name(key: str, version_id: str) -> None:
         raise BadRequest("bad_body", f"{version_id[:60]!r} is not a valid version id.")
 
 
-def _answer(payload: object) -> Answer:
-    return Answer(200, list(_HEADERS), msgspec.msgpack.encode(payload))
+def _encode_response(payload: object) -> HttpResponse:
+    return HttpResponse(200, list(_HEADERS), msgspec.msgpack.encode(payload))

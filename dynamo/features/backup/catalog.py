@@ -14,8 +14,8 @@ import attrs
 import msgspec
 from msgspec.structs import fields, replace
 
-from dynamo.errors import BadRequest, BucketExists, NoSuchBucket, Refused
-from dynamo.features.access.rules.entries import FIRST, key_entry_name, right_of
+from dynamo.errors import BadRequest, BucketExists, NoSuchBucket, OperationRefused
+from dynamo.features.access.rules.entries import FIRST_KEY_ENTRY, key_entry_name, right_of
 from dynamo.features.backup.permissions.stored import RESTORED
 from dynamo.features.backup.permissions.table import PermissionTable, read_permissions
 from dynamo.features.backup.rules.manifest import (
@@ -35,7 +35,7 @@ from dynamo.features.backup.rules.protocol import (
     OfBucket,
     Outcome,
 )
-from dynamo.features.backup.rules.restoring import ACTIVE, RESTORING
+from dynamo.features.backup.rules.restoring import ACTIVE_DOCUMENTS, RESTORING
 from dynamo.features.backup.table_reader import read_table
 from dynamo.features.encryption.rules.sealing import SEALING_KEY_BYTES
 from dynamo.features.encryption.sealing_keys import SEALING, SealingKeys
@@ -58,10 +58,10 @@ from dynamo.kernel.model.formats.entries import (
 from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES
 
-LOCAL_ENTRIES = (ADMIN, FIRST, SEALING, SECRET_CHANGE)
+LOCAL_ENTRIES = (ADMIN, FIRST_KEY_ENTRY, SEALING, SECRET_CHANGE)
 """Name prefixes of cluster-specific entries in the bucket table, which are not backed up."""
 
-_TARGETS: dict[str, type[Remote | StoredWebhook]] = {
+_TARGET_TYPES: dict[str, type[Remote | StoredWebhook]] = {
     REMOTE_PREFIX: Remote,
     WEBHOOK_PREFIX: StoredWebhook,
 }
@@ -92,8 +92,8 @@ class ClusterCatalog:
         states = export.states
         buckets = [state for state in states if state.exists and not state.is_entry]
         live_entries = [state for state in states if state.exists and state.is_entry]
-        entries = _sort_entries(live_entries)
-        totals = await coordinator.totals.of(buckets)
+        entries = _group_entries(live_entries)
+        totals = await coordinator.totals.count(buckets)
         saved_buckets = []
         for bucket in buckets:
             saved_bucket = replace(
@@ -122,13 +122,13 @@ class ClusterCatalog:
             now_ms=coordinator.wall_ms(),
             buckets=tuple(saved_buckets),
             entries=tuple(entry for group in entries.values() for entry in group),
-            first_key=contents.get(FIRST, b"").decode(),
+            first_key=contents.get(FIRST_KEY_ENTRY, b"").decode(),
             sealing_keys=tuple(dict.fromkeys(sealing_keys)),
             permissions=read_permissions(states, table, requires_keys=self.requires_keys),
             segments=export.segments,
         )
 
-    async def find(self, request: OfBucket) -> Bucket:
+    async def find_bucket(self, request: OfBucket) -> Bucket:
         """Return a bucket. Raise `NoSuchBucket` if it was deleted, even if it was recreated."""
         bucket = await self.coordinator.find_bucket(check_bucket(request.bucket))
         if bucket.bucket_id != request.bucket_id:
@@ -138,7 +138,7 @@ class ClusterCatalog:
     def _deadline(self) -> float:
         return self.coordinator.clock.seconds() + self.coordinator.buckets.defaults.timeout
 
-    def require_restores(self) -> None:
+    def require_restore_support(self) -> None:
         """Raise unless this node has joined and all members run release 0.4 or later."""
         self.coordinator.replicas.require_joined()
         self.coordinator.buckets.require_version(
@@ -151,7 +151,7 @@ class ClusterCatalog:
             if len(key) != SEALING_KEY_BYTES:
                 raise BadRequest("bad_body", "A cluster encryption key has an invalid length.")
             await self.sealing.adopt(key)
-        bucket = None if request.of is None else await self.find(request.of)
+        bucket = None if request.of is None else await self.find_bucket(request.of)
         table = PermissionTable(self.coordinator.buckets)
         if request.access is not None:
             if bucket is None:
@@ -178,13 +178,13 @@ class ClusterCatalog:
             return "differs"  # An older `dynamo` sends this without checking the rule's access key.
         target = _decode_target(name, content)
         if (right := right_of(name)) is not None:
-            if not (await buckets.latest(key_entry_name(right.key_id))).exists:
+            if not (await buckets.read_latest(key_entry_name(right.key_id))).exists:
                 return "differs"  # A future key with this id must not inherit the permission.
             if bucket is not None:
                 name = replace(right, bucket_id=bucket.bucket_id).entry_name
         elif target is not None and bucket is not None:
             content = msgspec.msgpack.encode(replace(target, bucket_id=bucket.bucket_id))
-        existing = await buckets.latest(name)
+        existing = await buckets.read_latest(name)
         if existing.exists and existing.properties.entry == content:
             return "same"
         # A webhook or remote restricted to a deleted bucket is unusable, so replace it.
@@ -194,7 +194,9 @@ class ClusterCatalog:
         if existing.generation and not is_replaceable:
             return "differs"
         with suppress(BucketExists):
-            await buckets.make(name, BucketProperties(entry=content), change=is_replaceable)
+            await buckets.create_or_update(
+                name, BucketProperties(entry=content), change=is_replaceable
+            )
             return "restored"
         return "differs"
 
@@ -207,30 +209,36 @@ class ClusterCatalog:
         """Create a bucket from a backup if missing. Fail if an unrelated bucket has its name."""
         saved = request.saved
         buckets = self.coordinator.buckets
-        existing = await buckets.latest(check_bucket(saved.name))
+        existing = await buckets.read_latest(check_bucket(saved.name))
         if existing.exists and existing.created_ms == saved.created_ms:
             return _save_bucket(existing)
-        documents = [doc for doc in saved.documents if doc[0] not in ACTIVE + _LOCAL_DOCUMENTS]
+        documents = [
+            doc for doc in saved.documents if doc[0] not in ACTIVE_DOCUMENTS + _LOCAL_DOCUMENTS
+        ]
         properties = replace(
             with_fields(BucketProperties(), saved.properties),
             documents=load_documents((*documents, (RESTORING, 0, "true"), (RESTORED, 0, "{}"))),
             entry=b"",
         )
         if existing.exists:
-            refusal = Refused("other_bucket", "The cluster has another bucket of this name.")
+            refusal = OperationRefused(
+                "other_bucket", "The cluster has another bucket of this name."
+            )
             if not request.replaces_empty:
                 raise refusal
             await self.coordinator.delete_empty_bucket(saved.name, refusal)
-        claim = await buckets.make(
+        claim = await buckets.create_or_update(
             saved.name, properties, change=False, created_ms=saved.created_ms
         )
         return _save_bucket(claim.bucket)
 
     async def finish_bucket(self, request: BucketToFinish) -> None:
         """Complete a bucket's restore, and start its webhooks and mirrors as if newly added."""
-        bucket = await self.find(request)
+        bucket = await self.find_bucket(request)
         now_ms = self.coordinator.wall_ms()
-        documents = {name: text for name, text in request.documents.items() if name in ACTIVE}
+        documents = {
+            name: text for name, text in request.documents.items() if name in ACTIVE_DOCUMENTS
+        }
         try:
             rules = Notification.decode(documents.get(NOTIFICATION, "")).rules
             mirrors = msgspec.json.decode(documents.get(REPLICATION) or "[]", type=list[MirrorRule])
@@ -266,7 +274,7 @@ def _save_bucket(bucket: Bucket) -> SavedBucket:
     )
 
 
-def _sort_entries(entries: list[Bucket]) -> dict[bytes, list[SavedEntry]]:
+def _group_entries(entries: list[Bucket]) -> dict[bytes, list[SavedEntry]]:
     """Group the entries to back up by bucket id, with cluster-wide ones first."""
     groups = defaultdict[bytes, list[SavedEntry]](list, {b"": []})
     for entry in entries:
@@ -283,7 +291,7 @@ def _bucket_id_of(entry: Bucket) -> bytes:
 
 def _decode_target(name: str, content: bytes) -> Remote | StoredWebhook | None:
     """Decode a webhook or remote entry. Return None for other entries."""
-    for prefix, entry_type in _TARGETS.items():
+    for prefix, entry_type in _TARGET_TYPES.items():
         if name.startswith(prefix):
             try:
                 return msgspec.msgpack.decode(content, type=entry_type)

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 import attrs
 from msgspec.structs import replace
 
-from dynamo.errors import DynamoError, MissingChunks, Refused
+from dynamo.errors import DynamoError, MissingChunks, OperationRefused
 from dynamo.features.backup.rules.manifest import (
     SavedRecord,
     SavedVersion,
@@ -27,12 +27,12 @@ from dynamo.kernel.model.formats.versions import version_id_of
 from dynamo.kernel.model.record import UNREADABLE, Version
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.wire.peer_messages import Scan
-from dynamo.runtime.outcomes import results_in_batches
+from dynamo.runtime.outcomes import gather_in_batches
 
 LISTED_MAX = 1000
 """Maximum versions and tombstones scanned per listing request."""
 
-VERIFIED_AT_ONCE = 4
+VERIFY_CONCURRENCY = 4
 
 CONTENT_MISSING = "Some of the file's content is not on any reachable node."
 
@@ -85,24 +85,24 @@ class BackupSource:
         options = safe_options(self.coordinator, self.bucket)
         quorum = replicas.quorum_for(self.bucket, options, "listing")
         first_scan = Scan(self.bucket.bucket_id, after.encode(), b"", LISTED_MAX, quorum.strict)
-        with replicas.in_flight.work():
+        with replicas.in_flight.track():
             return await replicas.scanner.scan(quorum, first_scan, collect_records)
 
     async def read_records(self, names: list[tuple[str, str]]) -> list[SavedRecord]:
         """Read records with their inline content or chunk digests."""
         options = safe_options(self.coordinator, self.bucket)
-        return await results_in_batches(self._read(*name, options) for name in names)
+        return await gather_in_batches(self._read_record(*name, options) for name in names)
 
-    async def _read(self, key: str, version_id: str, options: RequestOptions) -> SavedRecord:
+    async def _read_record(self, key: str, version_id: str, options: RequestOptions) -> SavedRecord:
         try:
             lookup = await self.coordinator.replicas.read(self.bucket, key, options, version_id)
-            versions = [await self._with_content(lookup, v) for v in lookup.record.siblings()]
+            versions = [await self._export_version(lookup, v) for v in lookup.record.siblings()]
         except DynamoError as error:
             problem = CONTENT_MISSING if isinstance(error, MissingChunks) else str(error)
             return SavedRecord(key, version_id, problem=problem)
         return SavedRecord(key, version_id, tuple(versions))
 
-    async def _with_content(self, lookup: ReadResult, version: Version) -> SavedVersion:
+    async def _export_version(self, lookup: ReadResult, version: Version) -> SavedVersion:
         saved = describe_version(version)
         if not version.chunks:
             return replace(saved, body=version.body)
@@ -114,12 +114,12 @@ class BackupSource:
         return replace(saved, body=encode_parts(parts)[0])
 
     async def stream(self, request: ContentWanted) -> AsyncIterator[bytes]:
-        """Stream a version's stored bytes. Raise `Refused` if it no longer exists."""
+        """Stream a version's stored bytes. Raise `OperationRefused` if it no longer exists."""
         lookup, stored_version = await self._find_stored(request)
         return self.coordinator.contents.stream(lookup, stored_version, request.start, request.stop)
 
     async def is_readable(self, request: ContentWanted) -> bool:
-        """Return True if a byte range is readable. Raise `Refused` if the version no longer exists.
+        """Return True if a byte range is readable. Raise `OperationRefused` if the version no longer exists.
 
         Reading continues after an error, so that every damaged chunk is queued for repair.
         """
@@ -137,7 +137,7 @@ class BackupSource:
             return True
 
         starts = range(request.start, request.stop, CHUNK_BYTES)
-        return all(await results_in_batches(map(verify_chunk, starts), VERIFIED_AT_ONCE))
+        return all(await gather_in_batches(map(verify_chunk, starts), VERIFY_CONCURRENCY))
 
     async def _find_stored(self, request: ContentWanted) -> tuple[ReadResult, Version]:
         """Return a version without its encryption key, so that it is read as ciphertext."""
@@ -149,4 +149,6 @@ class BackupSource:
             if is_match and request.start < request.stop <= version.size:
                 meta = {name: text for name, text in version.meta.items() if name != KEY_META}
                 return lookup, replace(version, meta=meta)
-        raise Refused("replaced", "The file was overwritten during every attempt to read it.")
+        raise OperationRefused(
+            "replaced", "The file was overwritten during every attempt to read it."
+        )

@@ -14,8 +14,8 @@ from dynamo.errors import (
     Corrupt,
     DynamoError,
     NotReady,
+    OperationRefused,
     QuorumNotMet,
-    Refused,
     StorageFull,
 )
 from dynamo.features.backup.export import safe_options
@@ -34,13 +34,13 @@ from dynamo.features.backup.rules.protocol import (
     UploadWanted,
 )
 from dynamo.features.backup.rules.restoring import is_same_version, missing_versions
-from dynamo.features.object_lock.rules import why_locked
-from dynamo.features.s3.multipart.import_parts import ImportParts
+from dynamo.features.object_lock.rules import lock_reason
+from dynamo.features.s3.multipart.import_parts import ImportUploads
 from dynamo.features.s3.multipart.stored_parts import (
     remove_upload,
 )
-from dynamo.features.versioning.rules.file_versions import with_position_kept
-from dynamo.http.request_body import BufferedBody, incomplete
+from dynamo.features.versioning.rules.file_versions import preserve_position
+from dynamo.http.request_body import BufferedBody, incomplete_body_error
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
 from dynamo.kernel.coordinator.version_import import VersionImport
@@ -51,9 +51,9 @@ from dynamo.kernel.model.formats.versions import NULL, has_versions
 from dynamo.kernel.model.record import EMPTY, Context, Record, Version, join_contexts
 from dynamo.kernel.wire.peer_messages import Read
 from dynamo.runtime.byte_source import LARGE_READ, ByteSource
-from dynamo.runtime.outcomes import all_outcomes, results_in_batches
+from dynamo.runtime.outcomes import gather_in_batches, gather_outcomes
 
-_RESTORE_BESIDE = "Restore it into another bucket with --as NAME."
+_RESTORE_AS_ADVICE = "Restore it into another bucket with --as NAME."
 
 
 class BodySection:
@@ -61,15 +61,15 @@ class BodySection:
 
     def __init__(self, body: ByteSource, length: int) -> None:
         self._body = body
-        self._left = length
+        self._remaining_bytes = length
         self.length: int | None = length
 
     async def read(self, size: int) -> bytes:
-        size = min(size, self._left)
+        size = min(size, self._remaining_bytes)
         data = await self._body.read(size) if size else b""
         if len(data) < size:
-            raise incomplete()
-        self._left -= size
+            raise incomplete_body_error()
+        self._remaining_bytes -= size
         return data
 
     async def skip(self) -> None:
@@ -93,11 +93,11 @@ class RestoreTarget:
         is_streamed = any(_is_large(version) for record in records for version in record.versions)
         restores = (self._restore_or_report(record, body, request) for record in records)
         outcomes = (
-            await results_in_batches(restores, 1)
+            await gather_in_batches(restores, 1)
             if is_streamed
-            else await results_in_batches(restores)
+            else await gather_in_batches(restores)
         )
-        await self.coordinator.closing.require_open(self.bucket)
+        await self.coordinator.closer.require_open(self.bucket)
         return outcomes
 
     async def _restore_or_report(
@@ -106,8 +106,8 @@ class RestoreTarget:
         sections = [BodySection(body, _streamed_bytes(version)) for version in saved.versions]
         try:
             # Prevent tombstone purging between the read and the write.
-            with self.coordinator.replicas.in_flight.work():
-                outcome = await self._restore(saved, sections, request)
+            with self.coordinator.replicas.in_flight.track():
+                outcome = await self._restore_record(saved, sections, request)
             for version in saved.versions:
                 if version.upload_id:
                     name = self.bucket.name
@@ -120,7 +120,7 @@ class RestoreTarget:
             await section.skip()
         return outcome
 
-    async def _restore(
+    async def _restore_record(
         self, saved: SavedRecord, sections: list[BodySection], request: RecordsToRestore
     ) -> RecordOutcome:
         coordinator = self.coordinator
@@ -134,7 +134,7 @@ class RestoreTarget:
             return RecordOutcome(
                 "failed", "The file has a version id, but the bucket is unversioned."
             )
-        existing = await self._read_held(saved)
+        existing = await self._read_existing(saved)
         repairs: dict[int, Version] = {}
         context: Context = {}
         indexes = missing_versions(
@@ -144,7 +144,7 @@ class RestoreTarget:
             if not request.overwrites:
                 return RecordOutcome("differs")
             for sibling in existing.siblings():
-                if reason := why_locked(sibling, coordinator.wall_ms(), bypass=False):
+                if reason := lock_reason(sibling, coordinator.wall_ms(), bypass=False):
                     return RecordOutcome("locked", reason)
             indexes = list(range(len(saved.versions)))
             context = existing.context
@@ -157,12 +157,14 @@ class RestoreTarget:
         for index, (version, section) in enumerate(zip(saved.versions, sections, strict=True)):
             if index in indexes:
                 stamp = max(version.stamp, min_stamp)
-                await self._write(saved, version, section, stamp, context, repairs.get(index))
+                await self._write_version(
+                    saved, version, section, stamp, context, repairs.get(index)
+                )
                 context = {}
             await section.skip()
         return RecordOutcome("restored" if indexes else "same")
 
-    async def _read_held(self, saved: SavedRecord) -> Record:
+    async def _read_existing(self, saved: SavedRecord) -> Record:
         """Return the cluster's record, or `EMPTY` if it is corrupt on every owner."""
         replicas = self.coordinator.replicas
         view = self.coordinator.view
@@ -172,13 +174,13 @@ class RestoreTarget:
             request = Read(self.bucket.bucket_id, saved.name.encode(), True)
             copies = replicas.quorum_for(self.bucket, self._options, "read").n
             owners = view.ring.owners(view.ring.partition(request.bucket_id, request.key), copies)
-            outcomes = await all_outcomes(view.replica(name).call(request) for name in owners)
+            outcomes = await gather_outcomes(view.replica(name).call(request) for name in owners)
             if all(not ok and result.check(Corrupt) for ok, result in outcomes):
                 return EMPTY
             raise
         return lookup.record
 
-    async def _write(
+    async def _write_version(
         self,
         record: SavedRecord,
         saved: SavedVersion,
@@ -195,7 +197,7 @@ class RestoreTarget:
         parts = self._parts_of(record.key)
         if record.version_id == NULL and has_versions(bucket.properties):
             # Otherwise it would hide the versions that were written before its delete.
-            saved = replace(saved, meta=with_position_kept(saved.meta, saved.stamp, stamp))
+            saved = replace(saved, meta=preserve_position(saved.meta, saved.stamp, stamp))
         with VersionImport(self.coordinator, bucket, record.name.encode(), self._options) as target:
             part_list = saved.body if PARTS_META in saved.meta else b""
             is_large = _is_large(saved)
@@ -206,12 +208,12 @@ class RestoreTarget:
                 saved = replace(saved, meta={**saved.meta, PARTS_META: summary})
             if part_list or saved.upload_id:
                 segment_count = saved.size // SEGMENT_BYTES if saved.upload_id else 0
-                segments = await parts.read(saved.upload_id, segment_count)
+                segments = await parts.read_parts(saved.upload_id, segment_count)
                 if len(segments) < segment_count:
                     raise NotReady(
                         "A client aborted the multipart upload used to restore the file."
                     )
-                draft = await parts.join(target, [*segments, draft], part_list)
+                draft = await parts.join_parts(target, [*segments, draft], part_list)
             if draft.size != saved.size:
                 raise BadRequest(
                     "bad_body", "The content length does not match the version's size."
@@ -222,12 +224,12 @@ class RestoreTarget:
 
     def _check_lock(self, damaged_version: Version, draft: Version) -> None:
         """Reject the repair of a locked version unless its digests match the backup's."""
-        reason = why_locked(damaged_version, self.coordinator.wall_ms(), bypass=False)
+        reason = lock_reason(damaged_version, self.coordinator.wall_ms(), bypass=False)
         if reason and (draft.chunks, draft.body) != (damaged_version.chunks, damaged_version.body):
-            raise Refused("locked", f"{reason} {_RESTORE_BESIDE}")
+            raise OperationRefused("locked", f"{reason} {_RESTORE_AS_ADVICE}")
 
-    def _parts_of(self, key: str) -> ImportParts:
-        return ImportParts(self.coordinator, self.bucket, key, self._options)
+    def _parts_of(self, key: str) -> ImportUploads:
+        return ImportUploads(self.coordinator, self.bucket, key, self._options)
 
     async def find_upload(self, request: UploadWanted) -> SegmentUpload:
         """Start or resume the multipart upload for a large file's segments."""
@@ -246,7 +248,7 @@ def _plan_repair(
 ) -> tuple[dict[int, Version], Context]:
     """Return the versions to rewrite, by index in `saved`, and the causal context to use.
 
-    Raise `Refused` if the write would also replace a sibling that the backup lacks.
+    Raise `OperationRefused` if the write would also replace a sibling that the backup lacks.
     """
     other_siblings = list(existing.siblings())
     matches = dict[int, Version]()
@@ -262,7 +264,9 @@ def _plan_repair(
     for index in filter(matches.__contains__, unreadable_indexes):
         context = join_contexts(context, {matches[index].actor: matches[index].counter})
     if any(sibling.counter <= context.get(sibling.actor, 0) for sibling in other_siblings):
-        raise Refused("siblings", f"Repairing the file would replace a sibling. {_RESTORE_BESIDE}")
+        raise OperationRefused(
+            "siblings", f"Repairing the file would replace a sibling. {_RESTORE_AS_ADVICE}"
+        )
     return {n: v for n, v in matches.items() if v.counter <= context.get(v.actor, 0)}, context
 
 

@@ -8,7 +8,7 @@ import attrs
 import msgspec
 
 from dynamo.features.access.permissions import access_of
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
@@ -28,15 +28,15 @@ class LastBackupApi:
     app = ApiRoutes()
 
     @app.route("/v1/backup/last", methods=["POST"])
-    @describe("Backups", body=LastBackup, answers={200: LastBackup})
-    async def record_backup(self, request: Request) -> Answer:
+    @describe("Backups", body=LastBackup, responses={200: LastBackup})
+    async def record_backup(self, request: Request) -> HttpResponse:
         """Record a complete backup, for `dynamo status` and the metrics."""
         access_of(request).require_permanent("back up or restore the cluster")
         backup = await read_json(request, LastBackup)
         self.coordinator.replicas.require_joined()
         content = BucketProperties(entry=msgspec.json.encode(backup))
-        await self.coordinator.buckets.make(LAST_BACKUP, content, change=True)
-        return json_answer(backup)
+        await self.coordinator.buckets.create_or_update(LAST_BACKUP, content, change=True)
+        return json_response(backup)
 
 
 def backup_readings(coordinator: Coordinator) -> Iterator[Gauge]:

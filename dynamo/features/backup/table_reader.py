@@ -27,7 +27,7 @@ RESPONSE_STATES_MAX = 20_000
 
 STEP_STATES = 500
 
-_DAMAGED = "This node is restoring a corrupt row of its buckets and keys. Try again."
+_DAMAGED_MESSAGE = "This node is restoring a corrupt row of its buckets and keys. Try again."
 
 
 @attrs.define
@@ -47,8 +47,8 @@ async def read_table(
 
     Raises `NotReady` if it discovers corruption, so that the retry gets the state from a peer.
     """
-    reader = _SnapshotReader(table, table.engine.snapshot(), dict(table.unstored), clock)
-    damaged_before = set(table.damaged)
+    reader = _SnapshotReader(table, table.engine.snapshot(), dict(table.uncommitted), clock)
+    damaged_before = set(table.damaged_names)
     try:
         if request is not None and table.is_indexed and reader.has_many_tombstones():
             export = await reader.read_segmented(request.known)
@@ -56,9 +56,9 @@ async def read_table(
             export = TableExport(await reader.read_states(table.scan(reader.view)))
     except Corrupt as error:
         table.drop_index(error)
-        raise NotReady(_DAMAGED) from error
-    if not table.damaged <= damaged_before:
-        raise NotReady(_DAMAGED)
+        raise NotReady(_DAMAGED_MESSAGE) from error
+    if not table.damaged_names <= damaged_before:
+        raise NotReady(_DAMAGED_MESSAGE)
     return export
 
 
@@ -75,18 +75,18 @@ class _SnapshotReader:
     async def read_segmented(self, known_digests: Container[int] | None) -> TableExport:
         segments = []
         budget = RESPONSE_STATES_MAX
-        for prefix, total in index.BY_DAY.cover(self.view, SEGMENT_STATES_MAX):
+        for prefix, total in index.BY_DAY.cover_range(self.view, SEGMENT_STATES_MAX):
             content = b""
             if known_digests is not None and total.digest not in known_digests and budget > 0:
                 budget -= total.items
-                states = self._look_up(index.list_by_day(self.view, prefix))
+                states = self._look_up_states(index.list_by_day(self.view, prefix))
                 if len(states) != total.items:  # Later backups would reuse the segment.
                     raise Corrupt("A state that it lists is lost.")
-                await self._yield()
+                await self._yield_to_reactor()
                 content = msgspec.msgpack.encode(read_permissions(states, self.table))
-                await self._yield()
+                await self._yield_to_reactor()
             segments.append(RevocationSegment(total.digest, content))
-        resident_states = self._look_up(index.list_resident(self.view))
+        resident_states = self._look_up_states(index.list_resident(self.view))
         return TableExport(await self.read_states(resident_states), tuple(segments))
 
     async def read_states(self, stored_states: Iterable[Bucket]) -> list[Bucket]:
@@ -96,13 +96,13 @@ class _SnapshotReader:
         while batch := list(islice(state_iterator, STEP_STATES)):
             states.update({state.name: state for state in batch})
             if len(batch) == STEP_STATES:
-                await self._yield()
+                await self._yield_to_reactor()
         for name, state in self.unstored.items():
             states[name] = state.merge(states.get(name, state))
         return [states[name] for name in sorted(states)]
 
-    def _look_up(self, names: Iterable[str]) -> list[Bucket]:
+    def _look_up_states(self, names: Iterable[str]) -> list[Bucket]:
         return [state for name in names if (state := self.table.read(self.view, name))]
 
-    async def _yield(self) -> None:
+    async def _yield_to_reactor(self) -> None:
         await deferLater(self.clock, 0)  # type: ignore[arg-type]

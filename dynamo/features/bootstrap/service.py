@@ -15,7 +15,7 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.config.schema import BootstrapConfig
-from dynamo.errors import BadRequest, BucketExists, DynamoError, NotOffered
+from dynamo.errors import BadRequest, BucketExists, DynamoError, UnsupportedFeature
 from dynamo.features.access.keys import AccessKeys, KeyExists, NoSuchKey
 from dynamo.features.access.rules.entries import ALL_BUCKETS, Right, key_entry_name
 from dynamo.features.bootstrap.rules import BOOTSTRAP_PREFIX
@@ -32,20 +32,20 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class Bootstrap:
-    wanted: BootstrapConfig
+class Bootstrapper:
+    config: BootstrapConfig
     keys: AccessKeys
     coordinator: Coordinator
     clock: IReactorTime
 
     _is_done: bool = False
-    _why: str = ""
+    _last_error: str = ""
     """The error from the last failed attempt."""
 
     _retrier: Repeater = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._is_done = not (self.wanted.key_id or self.wanted.buckets)
+        self._is_done = not (self.config.key_id or self.config.buckets)
         self._retrier = Repeater(self.clock, self._attempt)
 
     def start(self) -> None:
@@ -60,50 +60,52 @@ class Bootstrap:
             return RETRY_S
         try:
             if not self._is_done:
-                await self._make_all()
-            if self.wanted.key_id:
-                await self._grant_ownership(self.wanted.key_id)
-                await self._record_key(self.wanted.key_id)
-        except NotOffered:
+                await self._create_key_and_buckets()
+            if self.config.key_id:
+                await self._grant_ownership(self.config.key_id)
+                await self._record_key(self.config.key_id)
+        except UnsupportedFeature:
             # Report ready, or a rolling upgrade would stall here. The key already owns its buckets.
             self._is_done = True
             return 10 * RETRY_S
         except DynamoError as error:
-            if isinstance(error, BadRequest) and self._why != str(error):
+            if isinstance(error, BadRequest) and self._last_error != str(error):
                 log.warn("This node cannot become ready. {why}", why=str(error))
-            self._why = str(error)
+            self._last_error = str(error)
             return 10 * RETRY_S
         self._is_done = True
         for problem in self.problems():
             log.warn("{says} {means}", says=problem.says, means=problem.means)
         return None
 
-    async def _make_all(self) -> None:
-        if self.wanted.key_id:
-            await self._make_key(self.wanted.key_id)
-        for name in self.wanted.buckets:
+    async def _create_key_and_buckets(self) -> None:
+        if self.config.key_id:
+            await self._make_key(self.config.key_id)
+        for name in self.config.buckets:
             await self._make_bucket(name)
 
     async def _make_key(self, key_id: str) -> None:
         if await self._is_new(key_entry_name(key_id)):
             with suppress(KeyExists):
                 await self.keys.make(
-                    key_id, None, create_buckets=True, key_id=key_id, secret=self.wanted.key_secret
+                    key_id, None, create_buckets=True, key_id=key_id, secret=self.config.key_secret
                 )
 
     async def _grant_ownership(self, key_id: str) -> None:
-        """Grant the key ownership of all buckets. Raise `NotOffered` during a rolling upgrade."""
+        """Grant the key ownership of all buckets. Raise `UnsupportedFeature` during a rolling upgrade."""
         right = Right(ALL_BUCKETS, key_id, "owner")
         # A key with a different secret may belong to another user who chose the same ID.
-        if self._has_wanted_key() and await self._is_new(right.entry_name):
+        if self._has_configured_key() and await self._is_new(right.entry_name):
             with suppress(NoSuchKey):
                 await self.keys.allow(right)
 
     async def _record_key(self, key_id: str) -> None:
-        if self._has_wanted_key() and not self._has_recorded_secret(key_id):
+        if self._has_configured_key() and not self._has_recorded_secret(key_id):
             self._is_done = True  # Readiness does not wait for a majority just for this record.
             content = BucketProperties(entry=self.keys.table.keys[key_id].secret)
-            await self.coordinator.buckets.make(BOOTSTRAP_PREFIX + key_id, content, change=True)
+            await self.coordinator.buckets.create_or_update(
+                BOOTSTRAP_PREFIX + key_id, content, change=True
+            )
 
     def _has_recorded_secret(self, key_id: str) -> bool:
         """Return True if a key still has the secret that `bootstrap` once configured."""
@@ -121,35 +123,38 @@ class Bootstrap:
     async def _is_new(self, name: str) -> bool:
         """Return True if an entry has never existed."""
         buckets = self.coordinator.buckets
-        return not (buckets.table.get(name).generation or (await buckets.latest(name)).generation)
+        return not (
+            buckets.table.get(name).generation or (await buckets.read_latest(name)).generation
+        )
 
     async def _make_bucket(self, name: str) -> None:
         if self.coordinator.buckets.table.get(name).exists:
             return
-        owner = self.wanted.key_id if self._has_wanted_key() else None
+        owner = self.config.key_id if self._has_configured_key() else None
         properties = BucketProperties(conflicts="latest", quorum="strict", owner=owner or "")
         with suppress(BucketExists):
             await self.coordinator.create_bucket(name, properties)
 
-    def _has_wanted_key(self) -> bool:
+    def _has_configured_key(self) -> bool:
         """Return True if the key exists with the configured secret. Raise `NotReady`."""
-        secret = self._secret_of(self.wanted.key_id or "")
-        return secret is not None and secret == self.wanted.key_secret
+        secret = self._secret_of(self.config.key_id or "")
+        return secret is not None and secret == self.config.key_secret
 
     def problems(self) -> Iterator[Problem]:
         """Report differences between the `bootstrap` configuration and the cluster."""
         node = host_of(self.coordinator.view.name)
-        key_id = self.wanted.key_id
+        key_id = self.config.key_id
         if not self._is_done:
             message = (
-                f"{node} is still creating the key and the buckets of `bootstrap`. {self._why}"
+                f"{node} is still creating the key and the buckets of `bootstrap`. "
+                f"{self._last_error}"
             )
             consequence = "The node is not ready until they exist."
             yield Problem("bootstrap", "warn", node, message.strip(), consequence, stops=True)
             return
         with suppress(DynamoError):
-            if key_id and not self._has_wanted_key():
-                yield _describe_other_key(node, key_id, is_there=key_id in self.keys.table.keys)
+            if key_id and not self._has_configured_key():
+                yield _describe_other_key(node, key_id, key_exists=key_id in self.keys.table.keys)
             for right in self.keys.table.rights(ALL_BUCKETS) if key_id else ():
                 is_other_owner = right.right == "owner" and right.key_id != key_id
                 if is_other_owner and self._has_recorded_secret(right.key_id):
@@ -170,9 +175,9 @@ def _describe_former_key(node: str, key_id: str) -> Problem:
     )
 
 
-def _describe_other_key(node: str, key_id: str, *, is_there: bool) -> Problem:
+def _describe_other_key(node: str, key_id: str, *, key_exists: bool) -> Problem:
     quoted_id = quote(key_id)
-    if is_there:
+    if key_exists:
         state = "has a different secret in the cluster, which remains valid"
         command = f"dynamo key rotate {quoted_id} --secret -"
     else:

@@ -12,7 +12,7 @@ import attrs
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from dynamo.errors import BadRequest, Replaced, SettingsFull
+from dynamo.errors import BadRequest, ResultReplaced, SettingsFull
 from dynamo.features.access.rules import cors
 from dynamo.features.access.rules.bucket_rules import rules_of
 from dynamo.features.access.rules.cors import CorsRule
@@ -24,10 +24,10 @@ from dynamo.features.lifecycle.settings import (
     change_rules,
     describe_rules,
 )
-from dynamo.features.versioning.api import Versioning, bucket_name, versioning_word
+from dynamo.features.versioning.api import Versioning, decode_bucket_name, versioning_state
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.website.rules import WEBSITE, Website, check_pages, decode_site, encode_site
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
@@ -36,7 +36,7 @@ from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, Bucket, BucketProper
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.versions import VERSIONING, can_lock
 from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import NO_PARAMETERS, RETRY, read_attempt, read_query
+from dynamo.rest.parameters import IDEMPOTENCY_HEADER, NO_PARAMETERS, read_attempt, read_query
 from dynamo.rest.permissions import permissions_of
 
 _ACTIONS = {
@@ -54,7 +54,7 @@ class _NewCorsRule(cors.CorsRule, frozen=True, forbid_unknown_fields=True):
     """A CORS rule. Unknown fields are rejected."""
 
 
-_CORS = 'a list like [{"origins": ["https://example.com"], "methods": ["GET"]}]'
+_CORS_DESCRIPTION = 'a list like [{"origins": ["https://example.com"], "methods": ["GET"]}]'
 
 
 class _NewSite(msgspec.Struct, forbid_unknown_fields=True):
@@ -72,7 +72,7 @@ class _SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
     versioning: Literal["on", "paused", "off"] | UnsetType = UNSET
     old_versions: NewOldVersions | UnsetType | None = UNSET
     expiry: NewExpiry | UnsetType = UNSET
-    cors: Annotated[list[_NewCorsRule], Meta(description=_CORS)] | UnsetType = UNSET
+    cors: Annotated[list[_NewCorsRule], Meta(description=_CORS_DESCRIPTION)] | UnsetType = UNSET
     encryption: bool | UnsetType = UNSET
     website: _NewSite | UnsetType | None = UNSET
 
@@ -121,30 +121,30 @@ class SettingsApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/settings", methods=["GET"])
-    @describe("Buckets", needs="GetLifecycleConfiguration", answers={200: _Settings})
-    async def get_settings(self, request: Request, bucket: str) -> Answer:
+    @describe("Buckets", needs="GetLifecycleConfiguration", responses={200: _Settings})
+    async def get_settings(self, request: Request, bucket: str) -> HttpResponse:
         """Get a bucket's versioning, expiry, CORS, encryption and website settings."""
         read_query(request, NO_PARAMETERS)
-        bucket_state = await self.coordinator.find_bucket(bucket_name(bucket))
+        bucket_state = await self.coordinator.find_bucket(decode_bucket_name(bucket))
         for name, action in _ACTIONS.items():
             if name in ("versioning", "website"):  # These two need no extra permission.
                 permissions_of(request).reject_denied(f"Get{action}", bucket_state.name)
             else:
                 permissions_of(request).require(f"Get{action}", bucket_state.name)
-        return json_answer(_settings_json(bucket_state))
+        return json_response(_settings_json(bucket_state))
 
     @app.route("/v1/buckets/<bucket>/settings", methods=["PUT"])
     @describe(
         "Buckets",
         needs="any key",
-        headers=RETRY,
+        headers=IDEMPOTENCY_HEADER,
         body=_SettingsChange,
-        answers={200: _Settings},
-        errors=(Replaced, SettingsFull),
+        responses={200: _Settings},
+        errors=(ResultReplaced, SettingsFull),
     )
-    async def change_settings(self, request: Request, bucket: str) -> Answer:
+    async def change_settings(self, request: Request, bucket: str) -> HttpResponse:
         """Change the given bucket settings atomically."""
-        name = bucket_name(bucket)
+        name = decode_bucket_name(bucket)
         changes = await read_json(request, _SettingsChange, DOCUMENTS_BYTES_MAX)
         await self.coordinator.find_bucket(name)
         sent_settings = [setting for setting in _ACTIONS if getattr(changes, setting) is not UNSET]
@@ -154,10 +154,10 @@ class SettingsApi:
             name,
             changes.documents,
             attempt=read_attempt(request),
-            client_left=request.has_client_left,
+            client_left=request.check_client_left,
         )
         settings = _settings_json(updated_bucket)
-        return json_answer(
+        return json_response(
             _Settings(**{field: getattr(settings, field) for field in sent_settings})
         )
 
@@ -167,7 +167,7 @@ def _settings_json(bucket: Bucket) -> _Settings:
     access = rules_of(bucket)
     old_versions, expiry, other_rules = describe_rules(properties)
     return _Settings(
-        versioning=versioning_word(properties),
+        versioning=versioning_state(properties),
         old_versions=old_versions,
         expiry=expiry,
         other_rules=other_rules,
@@ -183,14 +183,14 @@ def _settings_json(bucket: Bucket) -> _Settings:
 def _versioning_text(mode: str, properties: BucketProperties) -> str:
     if mode == "on":
         if properties.conflicts != "latest":
-            raise _bad(
+            raise _bad_settings(
                 "Versioning requires last-write-wins, but this bucket keeps siblings. First run "
                 "`dynamo bucket set BUCKET --conflicts latest`. Files that have siblings then "
                 "keep only the newest one."
             )
         return "Enabled"
     if can_lock(properties):
-        raise _bad("Versioning cannot be suspended, because the bucket has object lock.")
+        raise _bad_settings("Versioning cannot be suspended, because the bucket has object lock.")
     # Once enabled, versioning can only be suspended, because old versions remain.
     return "Suspended" if versioning_of(properties) else ""
 
@@ -206,9 +206,11 @@ def _cors_text(rules: Sequence[CorsRule]) -> str:
     # Unlike XML, JSON can carry control characters, which S3 clients could not read back.
     texts = (text for r in rules for text in (*r.origins, *r.headers, *r.exposed, r.id))
     if not all(text.isprintable() and len(text) <= cors.ID_CHARS_MAX for text in texts):
-        raise _bad(f"CORS values must have at most {cors.ID_CHARS_MAX} printable characters.")
+        raise _bad_settings(
+            f"CORS values must have at most {cors.ID_CHARS_MAX} printable characters."
+        )
     return cors.encode_rules(rules)
 
 
-def _bad(detail: str) -> BadRequest:
+def _bad_settings(detail: str) -> BadRequest:
     return BadRequest("bad_settings", detail)

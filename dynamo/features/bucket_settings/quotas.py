@@ -35,7 +35,7 @@ class Quotas:
         self, files: CurrentFiles, bucket: Bucket, key: str, size: int, attempt: Attempt | None
     ) -> None:
         """Raise `BucketFull` if a write would exceed the quota, net of the file it replaces."""
-        excess_size = await excess(self.totals, bucket, size)
+        excess_size = await excess_bytes(self.totals, bucket, size)
         if excess_size <= 0:
             return
         record = (await files.get(bucket.name, key, options=RequestOptions())).record
@@ -46,10 +46,10 @@ class Quotas:
             raise BucketFull(bucket.name, bucket.properties.max_bytes or 0)
 
 
-async def excess(totals: BucketTotals, bucket: Bucket, added_bytes: int) -> int:
+async def excess_bytes(totals: BucketTotals, bucket: Bucket, added_bytes: int) -> int:
     """Return how far `added_bytes` would put a bucket over its quota: 0 or less if they fit."""
     max_bytes = bucket.properties.max_bytes
     if max_bytes is None:
         return 0
-    total = (await totals.of([bucket])).get(bucket.name)
+    total = (await totals.count([bucket])).get(bucket.name)
     return added_bytes - max_bytes + (0 if total is None else total.bytes)

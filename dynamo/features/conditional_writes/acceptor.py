@@ -26,7 +26,7 @@ from dynamo.features.conditional_writes.messages import (
     ProposalsReply,
     TakeOver,
 )
-from dynamo.features.conditional_writes.rules.ballots import AHEAD, Promises
+from dynamo.features.conditional_writes.rules.ballots import BALLOT_MARGIN, Promises
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
 from dynamo.kernel.model.record import EMPTY, RecordId
@@ -52,12 +52,12 @@ class Acceptor:
     view: ClusterView
     read_dependencies: ReadDependencies
     promises: Promises = attrs.field(factory=Promises)
-    has_forgotten: bool = False
+    has_lost_promises: bool = False
     """True if the stored ballot bound is corrupt. Voting stops until `stale_proposals` recovers
     it."""
 
     _bound: int = 0
-    _wanted: int = 0
+    _target_bound: int = 0
     """The highest ballot bound that is stored or being written."""
 
     _locks: KeyLocks = attrs.field(factory=KeyLocks)
@@ -68,53 +68,53 @@ class Acceptor:
             stored_bound = read_fact(self.records.engine.view(), BALLOTS)
         except Corrupt:
             stored_bound = None
-            self.has_forgotten = True
+            self.has_lost_promises = True
         self._bound = int.from_bytes(stored_bound or b"")
         self.promises.promise_all(self._bound)
 
     def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Deferred[PeerReply]]]:
         return {
-            Prepare: lambda op: Deferred.fromCoroutine(self._prepare(op)),
-            Accept: lambda op: Deferred.fromCoroutine(self._accept(op.proposal)),
-            TakeOver: lambda op: Deferred.fromCoroutine(self._hand_over(op)),
+            Prepare: lambda op: Deferred.fromCoroutine(self._handle_prepare(op)),
+            Accept: lambda op: Deferred.fromCoroutine(self._handle_accept(op.proposal)),
+            TakeOver: lambda op: Deferred.fromCoroutine(self._handle_take_over(op)),
         }
 
-    async def _prepare(self, op: Prepare) -> PeerReply:
+    async def _handle_prepare(self, op: Prepare) -> PeerReply:
         record_id = (op.bucket_id, op.key)
         records = self.records
-        async with self._locks.of(record_id):
-            await self._get_ready(record_id, op.ballot)
-            if op.ballot <= self.promises.of(record_id):
-                return Outbid(self.promises.of(record_id))
+        async with self._locks.lock_for(record_id):
+            await self._wait_until_ready(record_id, op.ballot)
+            if op.ballot <= self.promises.ballot_for(record_id):
+                return Outbid(self.promises.ballot_for(record_id))
             self.promises.promise(record_id, op.ballot)
             # One commit stores a decision and deletes its proposal. Read in this order, the reply
             # has at least one of them.
             proposal = proposal_rows.read_proposal(records.engine.view(), *record_id)
             return Promised(
-                records.read(*record_id, whole=False), proposal, self.view.hint_holders()
+                records.read(*record_id, with_body=False), proposal, self.view.hint_holders()
             )
 
-    async def _accept(self, proposal: Proposal) -> PeerReply:
+    async def _handle_accept(self, proposal: Proposal) -> PeerReply:
         record_id = (proposal.bucket_id, proposal.key)
         in_flight = self.records.in_flight
-        with in_flight.work():
-            async with self._locks.of(record_id):
-                await self._get_ready(record_id, proposal.ballot)
-                self.records.buckets.refuse_deleted(proposal.bucket_id)
-                if proposal.ballot < self.promises.of(record_id):
-                    return Outbid(self.promises.of(record_id))
+        with in_flight.track():
+            async with self._locks.lock_for(record_id):
+                await self._wait_until_ready(record_id, proposal.ballot)
+                self.records.buckets.require_not_deleted(proposal.bucket_id)
+                if proposal.ballot < self.promises.ballot_for(record_id):
+                    return Outbid(self.promises.ballot_for(record_id))
                 self.promises.promise(record_id, proposal.ballot)
                 higher_ballot = await self.store(proposal)
                 return Outbid(higher_ballot) if higher_ballot else Accepted()
 
-    async def _get_ready(self, record_id: RecordId, ballot: int) -> None:
+    async def _wait_until_ready(self, record_id: RecordId, ballot: int) -> None:
         """Wait until this node can vote on a ballot. Raise `NotReady` if it must not vote."""
         await self.view.protocol.raise_oldest(CONDITIONAL_WRITES)
         await self._raise_bound(ballot)
         await self.records.wait_until_loaded(*record_id)
         if not self.view.joined:
-            raise NotReady(self.view.why_not_joined())
-        if self.has_forgotten or self.read_dependencies.lacks_data(*record_id):
+            raise NotReady(self.view.not_joined_reason())
+        if self.has_lost_promises or self.read_dependencies.is_missing_data(*record_id):
             raise NotReady("This node must first copy data from the other owners of the file.")
 
     async def _raise_bound(self, ballot: int) -> None:
@@ -126,7 +126,7 @@ class Acceptor:
             # Jobs run in order, and so the highest bound is the last one written.
             write_fact(txn, BALLOTS, bound.to_bytes(8))
 
-        self._wanted = bound = max(self._wanted, ballot + AHEAD)
+        self._target_bound = bound = max(self._target_bound, ballot + BALLOT_MARGIN)
         await self.records.submit(job, frees_space=True)
         self._bound = max(self._bound, bound)
 
@@ -140,7 +140,7 @@ class Acceptor:
         key = proposal.key
 
         def job(txn: Transaction, effects: CommitEffects) -> int:
-            if (name := records.buckets.gone.get(bucket_id)) is not None:
+            if (name := records.buckets.purged.get(bucket_id)) is not None:
                 raise NoSuchBucket(name)
             old_proposal = proposal_rows.read_proposal(txn, bucket_id, key)
             last_ballot = decided_ballot(load_owned(txn, bucket_id, key))
@@ -153,8 +153,8 @@ class Acceptor:
             proposal_rows.put_proposal(txn, effects, old_proposal, proposal)
             return 0
 
-        records.watches.key_touched(bucket_id, key)
-        records.watches.key_touched(bucket_id, proposal.record_key)
+        records.watches.record_write(bucket_id, key)
+        records.watches.record_write(bucket_id, proposal.record_key)
         return await records.submit_versions((bucket_id, key), proposal.record.versions, [], job)
 
     async def promise_all(self, ballot: int) -> None:
@@ -163,19 +163,19 @@ class Acceptor:
         self.promises.promise_all(ballot)
         await self._locks.wait_for_all()
 
-    async def drop_damage(self) -> None:
+    async def drop_corrupt_state(self) -> None:
         """Delete corrupt Paxos state. Call this only after data recovery has started."""
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
             proposal_rows.delete_corrupt(txn)
             write_fact(txn, BALLOTS, bound.to_bytes(8))
 
-        bound = max(self._wanted, self._bound)
+        bound = max(self._target_bound, self._bound)
         await self.records.submit(job, frees_space=True)
-        self.has_forgotten = False
+        self.has_lost_promises = False
 
-    async def _hand_over(self, op: TakeOver) -> PeerReply:
-        if self.has_forgotten:
+    async def _handle_take_over(self, op: TakeOver) -> PeerReply:
+        if self.has_lost_promises:
             raise Corrupt(
                 "This node has lost its Paxos promises, and is recovering them from other members."
             )
@@ -185,7 +185,7 @@ class Acceptor:
         proposals: list[Proposal] = []
         size = 0
         last_row = b""
-        for row, proposal in proposal_rows.walk(self.records.engine.view(), op.after):
+        for row, proposal in proposal_rows.walk_proposals(self.records.engine.view(), op.after):
             if proposal is None:
                 raise Corrupt("A Paxos proposal on this node is corrupt and awaiting repair.")
             size += size_of(proposal.record)

@@ -20,25 +20,25 @@ class KeyLocks:
     """FIFO locks by bucket id and key."""
 
     def __init__(self) -> None:
-        self._waiting: dict[RecordId, deque[Deferred[None]]] = {}
+        self._waiters: dict[RecordId, deque[Deferred[None]]] = {}
         """The queue of waiters for each held lock."""
         self._trampoline = Trampoline()
 
-    def of(self, record_id: RecordId) -> _Lock:
+    def lock_for(self, record_id: RecordId) -> _Lock:
         """Return a file's lock for `async with`, which raises `Overloaded` if its queue is full."""
         return _Lock(self, record_id)
 
     async def wait_for_all(self) -> None:
         """Wait until all current holders and waiters have released their locks."""
-        for record_id in list(self._waiting):
-            async with self.of(record_id):
+        for record_id in list(self._waiters):
+            async with self.lock_for(record_id):
                 pass
 
     def _acquire(self, record_id: RecordId) -> Deferred[None] | None:
         """Take the lock and return None, or return a Deferred that fires when it is taken."""
-        waiters = self._waiting.get(record_id)
+        waiters = self._waiters.get(record_id)
         if waiters is None:
-            self._waiting[record_id] = deque()
+            self._waiters[record_id] = deque()
             return None
         if len(waiters) >= WAITING_MAX:
             raise Overloaded("queue of conditional writes to this file")
@@ -49,10 +49,10 @@ class KeyLocks:
         self._trampoline.call(partial(self._hand_over, record_id))
 
     def _hand_over(self, record_id: RecordId) -> None:
-        if waiters := self._waiting[record_id]:
+        if waiters := self._waiters[record_id]:
             waiters.popleft().callback(None)
         else:
-            del self._waiting[record_id]
+            del self._waiters[record_id]
 
 
 @attrs.define(eq=False)

@@ -11,16 +11,16 @@ from twisted.internet.task import deferLater
 from dynamo.errors import NotReady, PeerUnreachable
 from dynamo.features.conditional_writes.messages import Accept, Outbid, Prepare, Promised
 from dynamo.features.conditional_writes.rules.proposals import open_proposal
-from dynamo.kernel.coordinator.majority import MajorityInquiry
+from dynamo.kernel.coordinator.majority import MajorityRequest
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
-from dynamo.kernel.coordinator.reads import PATIENCE_S
+from dynamo.kernel.coordinator.reads import OWNER_TIMEOUT_S
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.replication import ReplicaFanOut
 from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
 from dynamo.kernel.model.record import EMPTY, Context, Record
-from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.quorum.poll import ScatterGather
 from dynamo.kernel.replica.read_dependencies import may_be_up
-from dynamo.kernel.replica.transfer import with_chunks
+from dynamo.kernel.replica.transfer import store_with_chunks
 from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.peer_messages import Read, ReadReply
 
@@ -36,7 +36,7 @@ class RoundLost(Exception):
         self.ballot = ballot
 
 
-class _Vote(MajorityInquiry):
+class _Vote(MajorityRequest):
     """A majority request that ends early if any owner replies `Outbid`."""
 
     outbid: Outbid | None = None
@@ -44,13 +44,13 @@ class _Vote(MajorityInquiry):
     def on_response(self, name: str, reply: PeerReply) -> None:
         if type(reply) is Outbid:
             self.outbid = reply
-        MajorityInquiry.on_response(self, name, reply)
+        MajorityRequest.on_response(self, name, reply)
 
     def is_enough(self) -> bool:
-        return self.outbid is not None or MajorityInquiry.is_enough(self)
+        return self.outbid is not None or MajorityRequest.is_enough(self)
 
 
-class Round:
+class PaxosRound:
     """One Paxos round. Methods raise `RoundLost`, `QuorumNotMet` and `StorageFull`.
 
     `blank_proposal` has only the key and ballot. `epoch` is the round's `WorkInFlight` marker.
@@ -66,10 +66,10 @@ class Round:
     ) -> None:
         self._replication = replication = replicas.replication
         self._preferences = replicas.preferences
-        self._until = deadline
-        self.blank = blank_proposal
+        self._deadline = deadline
+        self.blank_proposal = blank_proposal
         self.quorum = quorum
-        self.since = epoch
+        self.epoch = epoch
         self.record_id = (blank_proposal.bucket_id, blank_proposal.key)
         self._layout = replication.view.layout
         self._owners = self._preferences.preference_list(*self.record_id, quorum.copies, True)
@@ -77,30 +77,32 @@ class Round:
         """The owners' latest replies. The next phase contacts these owners first."""
         self.copies: dict[str, Record] = {}
         """Each queried node's replica of the file's main record, without content."""
-        self._hinted: dict[str, Record] = {}
-        self.known = EMPTY
+        self._hinted_copies: dict[str, Record] = {}
+        self.merged_record = EMPTY
         """The file's record, merged from all replicas read in the prepare phase."""
 
     async def prepare(self) -> Proposal | None:
         """Get the promises of a majority. Return the proposal that must be completed first, if
         any."""
         view = self._replication.view
-        op = Prepare(*self.record_id, self.blank.ballot)
-        await self._ask(lambda name: view.replica(name).call(op).addCallback(self._add_hints))
+        op = Prepare(*self.record_id, self.blank_proposal.ballot)
+        await self._collect_votes(
+            lambda name: view.replica(name).call(op).addCallback(self._add_hints)
+        )
         accepted_proposals = []
         for name, reply in self._voters.items():
             assert isinstance(reply, Promised)
             self.copies[name] = reply.record
             if reply.proposal is not None:
                 accepted_proposals.append(reply.proposal)
-        for name, copy in self._hinted.items():
+        for name, copy in self._hinted_copies.items():
             self.copies[name] = self.copies.get(name, EMPTY).merge(copy, latest=True)
         for copy in self.copies.values():
-            self.known = self.known.merge(copy, latest=True)
-        self.known = self.known.newest()
-        if decided_ballot(self.known) >= self.blank.ballot:
-            raise RoundLost(decided_ballot(self.known))
-        return open_proposal(self.known, accepted_proposals)
+            self.merged_record = self.merged_record.merge(copy, latest=True)
+        self.merged_record = self.merged_record.newest()
+        if decided_ballot(self.merged_record) >= self.blank_proposal.ballot:
+            raise RoundLost(decided_ballot(self.merged_record))
+        return open_proposal(self.merged_record, accepted_proposals)
 
     def _add_hints(self, reply: PeerReply) -> PeerReply | Deferred[PeerReply]:
         """Delay a promise until the members holding hints for its owner have been read.
@@ -113,9 +115,9 @@ class Round:
         async def read_hints(holders: tuple[str, ...]) -> PeerReply:
             try:
                 for name in holders:
-                    self._hinted[name] = await self._read_hinted(name)
+                    self._hinted_copies[name] = await self._read_hinted(name)
             except (PeerUnreachable, NotReady):
-                if clock.seconds() + 2 * HOLDER_RETRY_S >= self._until:
+                if clock.seconds() + 2 * HOLDER_RETRY_S >= self._deadline:
                     raise
                 await deferLater(clock, HOLDER_RETRY_S)  # type: ignore[arg-type]
                 return Outbid(0)
@@ -128,15 +130,15 @@ class Round:
     async def _read_hinted(self, name: str) -> Record:
         """Return the record of a hint holder. Wait for it only while it is believed to be up."""
         view = self._replication.view
-        poll = Poll[str, ReadReply](self._replication.clock)
-        poll.ask(name, view.replica(name).call(Read(*self.record_id, False)))
-        while poll.open:
-            await poll.wait(PATIENCE_S)
-            if poll.open and not may_be_up(view, name):
+        poll = ScatterGather[str, ReadReply](self._replication.clock)
+        poll.track(name, view.replica(name).call(Read(*self.record_id, False)))
+        while poll.pending:
+            await poll.wait(OWNER_TIMEOUT_S)
+            if poll.pending and not may_be_up(view, name):
                 raise PeerUnreachable(name, "holds hints for an owner, and is down")
         if poll.errors:
             raise poll.errors[name]
-        return poll.answers[name].record
+        return poll.responses[name].record
 
     async def decide(self, proposal: Proposal) -> dict[str, Context]:
         """Run the accept and commit phases. Return the causal context of each acknowledging
@@ -148,36 +150,36 @@ class Round:
             owner = view.replica(name)
             if not has_chunks:
                 return owner.call(op)
-            return Deferred.fromCoroutine(with_chunks(view, owner, lambda: owner.call(op)))
+            return Deferred.fromCoroutine(store_with_chunks(view, owner, lambda: owner.call(op)))
 
         has_chunks = bool(proposal.record.chunk_lists())
-        await self._ask(accept)
+        await self._collect_votes(accept)
         acks = []
         for key, record in proposal.decision():
-            fan_out = self._store(key, record)
-            await fan_out.answered
+            fan_out = self._write_record(key, record)
+            await fan_out.outcome
             acks.append(fan_out.acks)
         return acks[0]
 
-    async def _ask(self, send: Callable[[str], Deferred[PeerReply]]) -> None:
+    async def _collect_votes(self, send: Callable[[str], Deferred[PeerReply]]) -> None:
         """Get the votes of a majority of the owners that the round began with."""
         replication = self._replication
         if replication.view.layout != self._layout:
             raise RoundLost(0)
-        votes = _Vote(replication, send, self._owners, self.since, first=self._voters)
-        await votes.run("write", self._until)
+        votes = _Vote(replication, send, self._owners, self.epoch, preferred=self._voters)
+        await votes.run("write", self._deadline)
         if votes.outbid is not None:
             raise RoundLost(votes.outbid.ballot)
-        self._voters = dict(votes.answers)
+        self._voters = dict(votes.responses)
 
-    def _store(self, key: bytes, record: Record) -> ReplicaFanOut:
+    def _write_record(self, key: bytes, record: Record) -> ReplicaFanOut:
         """Write a record to its current owners, requiring a majority."""
-        record_id = (self.blank.bucket_id, key)
+        record_id = (self.blank_proposal.bucket_id, key)
         quorum = self.quorum
         preference = self._preferences.preference_list(*record_id, quorum.copies, True)
         majority_size = max(needed for _, needed in preference.majorities.groups)
         if quorum.w < majority_size:  # The ring has grown since the request began.
             quorum = attrs.evolve(quorum, w=majority_size)
-        fan_out = ReplicaFanOut(self._replication, record_id, quorum, preference, self.since)
+        fan_out = ReplicaFanOut(self._replication, record_id, quorum, preference, self.epoch)
         fan_out.start(record)
         return fan_out

@@ -21,14 +21,14 @@ from dynamo.kernel.storage.row_codec import PROPOSAL
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.log import make_logger
 
-ROWS = 1000
+SCAN_ROWS_MAX = 1000
 """Maximum proposals per scan."""
 
 log = make_logger()
 
 
 @attrs.define(eq=False)
-class StaleProposals(Task):
+class StaleProposalResolver(Task):
     """A background task that resolves proposals found in two consecutive scans."""
 
     name = "proposals"
@@ -38,24 +38,24 @@ class StaleProposals(Task):
     writer: ConditionalWriter
     node_state: NodeState
     rng: Random
-    _seen: set[tuple[bytes, int]] = attrs.field(factory=set)
+    _previous_scan: set[tuple[bytes, int]] = attrs.field(factory=set)
     """The rows and ballots found by the previous scan."""
 
-    _due: list[bytes] = attrs.field(factory=list)
+    _stale_rows: list[bytes] = attrs.field(factory=list)
 
     _failures: dict[bytes, str] = attrs.field(factory=dict)
     """Why a proposal could not be resolved, by row. Each scan drops the rows that are gone."""
 
-    def why_failing(self) -> str:
+    def failure_reason(self) -> str:
         return next(iter(self._failures.values()), "")
 
     async def step(self) -> bool:
         """Resolve one proposal, or scan for stale ones. Return True if more work is pending."""
-        if not self._due:
+        if not self._stale_rows:
             await self._scan()
-            return bool(self._due)
+            return bool(self._stale_rows)
         records = self.acceptor.records
-        row = self._due.pop()
+        row = self._stale_rows.pop()
         proposal = PROPOSAL.read(records.engine.view(), row)
         try:
             if proposal is not None:
@@ -72,26 +72,26 @@ class StaleProposals(Task):
             self._failures[row] = f"An abandoned conditional write cannot be resolved: {error}"
         else:
             self._failures.pop(row, None)
-        if self._due:
+        if self._stale_rows:
             return True
-        self._seen.clear()
+        self._previous_scan.clear()
         return False
 
     async def _scan(self) -> None:
         acceptor = self.acceptor
-        rows = islice(proposal_rows.walk(acceptor.records.engine.view()), ROWS)
+        rows = islice(proposal_rows.walk_proposals(acceptor.records.engine.view()), SCAN_ROWS_MAX)
         row_ballots = {(row, 0 if proposal is None else proposal.ballot) for row, proposal in rows}
         self._failures = {
             r: self._failures[r] for r, _ in sorted(row_ballots) if r in self._failures
         }
-        if acceptor.has_forgotten or any(not ballot for _, ballot in row_ballots):
+        if acceptor.has_lost_promises or any(not ballot for _, ballot in row_ballots):
             log.error(
                 "The Paxos state for conditional writes is corrupt on disk. This node will vote "
                 "again after it has synchronized with the other owners. If this recurs, check "
                 "the disk."
             )
             await self.node_state.start_actor_epoch(random_epoch(self.rng), refill=True)
-            await acceptor.drop_damage()
+            await acceptor.drop_corrupt_state()
             return
-        self._due = sorted(row for row, _ in row_ballots & self._seen)
-        self._seen = row_ballots
+        self._stale_rows = sorted(row for row, _ in row_ballots & self._previous_scan)
+        self._previous_scan = row_ballots

@@ -23,17 +23,17 @@ from dynamo.errors import (
 )
 from dynamo.features.conditional_writes.acceptor import Acceptor
 from dynamo.features.conditional_writes.messages import TakeOver
-from dynamo.features.conditional_writes.rules.ballots import AHEAD
+from dynamo.features.conditional_writes.rules.ballots import BALLOT_MARGIN
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
-from dynamo.kernel.replica.fan_out import ask_members
-from dynamo.kernel.replica.transfer import with_chunks
+from dynamo.kernel.replica.fan_out import query_members
+from dynamo.kernel.replica.transfer import store_with_chunks
 from dynamo.log import make_logger
-from dynamo.runtime.outcomes import all_outcomes
+from dynamo.runtime.outcomes import gather_outcomes
 
-PATIENCE_S = 2.0
+QUERY_TIMEOUT_S = 2.0
 """Timeout for querying a member's highest ballot. The transfer then continues without it."""
 
 
@@ -55,9 +55,11 @@ class ProposalTakeOver:
         ballot = max(highest_ballots.values(), default=0)
         if ballot > 0:
             # Ballots follow the clock, and a higher one may still be in flight.
-            ballot = max(ballot, self.agreed_clock.wall_ms() << LOGICAL_BITS) + AHEAD
+            ballot = max(ballot, self.agreed_clock.wall_ms() << LOGICAL_BITS) + BALLOT_MARGIN
             await self.acceptor.promise_all(ballot)
-            outcomes = await all_outcomes(self._copy(name, ballot) for name in highest_ballots)
+            outcomes = await gather_outcomes(
+                self._copy_proposals(name, ballot) for name in highest_ballots
+            )
             for name, (ok, result) in zip(highest_ballots, outcomes, strict=True):
                 if not ok:
                     result.trap(DynamoError)
@@ -68,28 +70,32 @@ class ProposalTakeOver:
         self, members: Sequence[str]
     ) -> tuple[dict[str, int], dict[str, DynamoError]]:
         """Return each member's highest promised ballot, and the errors of those that failed."""
-        replies, errors = await ask_members(self.view, self.clock, members, TakeOver(0), PATIENCE_S)
+        replies, errors = await query_members(
+            self.view, self.clock, members, TakeOver(0), QUERY_TIMEOUT_S
+        )
         highest_ballots = {}
         failures = dict[str, DynamoError]()
         for name in members:
             if name in replies:
                 highest_ballots[name] = replies[name].highest
             elif not isinstance(error := errors.get(name), DynamoError):
-                failures[name] = PeerUnreachable(name, f"did not respond within {PATIENCE_S:g} s")
+                failures[name] = PeerUnreachable(
+                    name, f"did not respond within {QUERY_TIMEOUT_S:g} s"
+                )
             elif not isinstance(error, PeerRefused):  # Releases without Paxos refuse the request.
                 failures[name] = error
         return highest_ballots, failures
 
-    async def _copy(self, name: str, ballot: int) -> None:
+    async def _copy_proposals(self, name: str, ballot: int) -> None:
         """Have a member promise the ballot, and store its proposals for files that this node
         owns."""
         in_flight = self.acceptor.records.in_flight
         cursor = b""
         while True:
-            with in_flight.work():
+            with in_flight.track():
                 reply = await self.view.replica(name).call(TakeOver(ballot, cursor))
                 for proposal in filter(self._is_owned, reply.proposals):
-                    await self._store(proposal)
+                    await self._store_proposal(proposal)
             if reply.last <= cursor:
                 return
             cursor = reply.last
@@ -101,9 +107,9 @@ class ProposalTakeOver:
         rings = [ring for ring in (view.ring, view.second_ring) if ring is not None]
         return any(view.name in ring.owners(partition, copies) for ring in rings)
 
-    async def _store(self, proposal: Proposal) -> None:
+    async def _store_proposal(self, proposal: Proposal) -> None:
         local_replica = self.view.replica(self.view.name)
         try:
-            await with_chunks(self.view, local_replica, lambda: self.acceptor.store(proposal))
+            await store_with_chunks(self.view, local_replica, lambda: self.acceptor.store(proposal))
         except (MissingChunks, NoSuchBucket) as error:
             log.debug("Skipping a Paxos proposal that cannot be completed: {why}", why=error)

@@ -19,13 +19,13 @@ from twisted.internet.task import deferLater
 from dynamo.errors import (
     Corrupt,
     NoSuchFile,
-    NotOffered,
     NotReady,
     PreconditionFailed,
     StorageFault,
+    UnsupportedFeature,
 )
 from dynamo.features.conditional_writes.key_locks import KeyLocks
-from dynamo.features.conditional_writes.rounds import Round, RoundLost
+from dynamo.features.conditional_writes.rounds import PaxosRound, RoundLost
 from dynamo.features.conditional_writes.rules import proposals
 from dynamo.features.conditional_writes.rules.ballots import BallotClock
 from dynamo.features.conditional_writes.rules.contention import Contention
@@ -36,7 +36,7 @@ from dynamo.features.versioning.rules.file_versions import (
     versioning_of,
 )
 from dynamo.kernel.coordinator.client_disconnects import require_client
-from dynamo.kernel.coordinator.extension_points import ConditionalOrder
+from dynamo.kernel.coordinator.extension_points import ConditionalRequest
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import STRICT, WriteResult
@@ -65,27 +65,27 @@ T = TypeVar("T")
 
 
 @attrs.define
-class _Request:
+class _PendingWrite:
     """A conditional write in progress."""
 
-    order: ConditionalOrder
+    request: ConditionalRequest
     draft: Version | None
     """The version to write, or None for a delete."""
 
-    began: int
+    start_stamp: int
     """A timestamp below that of any version written by an attempt of this request."""
 
     has_proposed: bool = False
 
     @property
-    def write(self) -> bytes:
+    def write_id(self) -> bytes:
         """The write id shared by all attempts of the request."""
-        return self.order.attempt.write
+        return self.request.attempt.write
 
     @property
     def may_have_proposal(self) -> bool:
         """True if any attempt of the request may have sent a proposal."""
-        return self.has_proposed or not self.order.attempt.first
+        return self.has_proposed or not self.request.attempt.first
 
 
 @attrs.define(eq=False)
@@ -96,19 +96,19 @@ class ConditionalWriter:
     _last_round_s: float = 0.0
     """The duration of this node's last successful round."""
 
-    def is_offered(self, bucket: Bucket) -> bool:
+    def is_supported(self, bucket: Bucket) -> bool:
         """Return True if writes to this bucket can have a condition."""
         quorum = self.replicas.quorum_for(bucket, STRICT, "write")
         return quorum.is_exact and self.replicas.view.protocol.all_support(CONDITIONAL_WRITES)
 
-    async def check(self, request: ConditionalOrder, *, is_large: bool) -> None:
+    async def check(self, request: ConditionalRequest, *, is_large: bool) -> None:
         """Validate a write before reading its body. For a large body, test the condition too.
 
-        Raises `NotOffered`, `PreconditionFailed` and `NoSuchFile`.
+        Raises `UnsupportedFeature`, `PreconditionFailed` and `NoSuchFile`.
         """
-        bucket, quorum = self._settings(request)
+        bucket, quorum = self._current_settings(request)
         if not quorum.is_exact:
-            raise NotOffered(
+            raise UnsupportedFeature(
                 "Conditional writes need a bucket with conflicts: latest and quorum: strict, and "
                 "w of at least a majority of replicas. Buckets created through S3 qualify. "
                 "Change these settings, and do not weaken them in the request."
@@ -116,33 +116,36 @@ class ConditionalWriter:
         protocol = self.replicas.view.protocol
         if not protocol.all_support(CONDITIONAL_WRITES):
             outdated_members = ", ".join(protocol.members_before(CONDITIONAL_WRITES))
-            raise NotOffered(
+            raise UnsupportedFeature(
                 "Conditional writes need release 0.2 or later on all nodes. "
                 f"Upgrade {outdated_members}."
             )
         if is_large:
             await self._refuse_by_read(request, bucket, quorum)
 
-    async def write(self, request: ConditionalOrder, draft: Version | None) -> WriteResult:
+    async def write(self, request: ConditionalRequest, draft: Version | None) -> WriteResult:
         """Store `draft`, or delete the file if it is None, provided that the condition holds.
 
         `PreconditionFailed` and `NoSuchFile` guarantee that the write never takes effect. After
         other errors the outcome is unknown.
         """
         replicas = self.replicas
-        (bucket, quorum) = self._settings(request)
+        (bucket, quorum) = self._current_settings(request)
         retry_margin = RETRY_WINDOW_MS << LOGICAL_BITS if request.attempt.is_retry else 0
-        pending = _Request(request, draft, replicas.stamp() - retry_margin)
+        pending = _PendingWrite(request, draft, replicas.stamp() - retry_margin)
         record_id = (bucket.bucket_id, request.key.encode())
         deadline = replicas.clock.seconds() + quorum.timeout
         with suppress(StorageFault):  # The acceptors store it too, so this disk may be full.
             await replicas.view.protocol.raise_oldest(CONDITIONAL_WRITES)
-        async with self._locks.of(record_id):
+        async with self._locks.lock_for(record_id):
             require_client(request.client_left)
             if replicas.clock.seconds() < deadline and self._fails_locally(request, bucket):
                 await self._refuse_by_read(request, bucket, quorum)
-            return await self._run(
-                record_id, quorum, deadline, lambda round_: self._evaluate(pending, round_)
+            return await self._run_rounds(
+                record_id,
+                quorum,
+                deadline,
+                lambda round_: self._evaluate_condition(pending, round_),
             )
 
     async def close(self, proposal: Proposal) -> int:
@@ -150,7 +153,7 @@ class ConditionalWriter:
         replicas = self.replicas
         table = self.replicas.buckets.table
         bucket = table.live.get(proposal.bucket_id)
-        if bucket is None and proposal.bucket_id not in table.gone:
+        if bucket is None and proposal.bucket_id not in table.purged:
             raise NotReady(
                 "The bucket of a Paxos proposal is unknown here, or may still be undeleted."
             )
@@ -158,23 +161,23 @@ class ConditionalWriter:
             return proposal.ballot
         quorum = replicas.quorum_for(bucket, STRICT, "write")
 
-        async def decide_nothing(round_: Round) -> int:
-            await self._confirm(round_)
-            await round_.decide(round_.blank)
-            return round_.blank.ballot
+        async def decide_nothing(round_: PaxosRound) -> int:
+            await self._write_back(round_)
+            await round_.decide(round_.blank_proposal)
+            return round_.blank_proposal.ballot
 
         record_id = (proposal.bucket_id, proposal.key)
         self._ballots.observe(replicas.wall_ms(), proposal.ballot)
-        async with self._locks.of(record_id):
+        async with self._locks.lock_for(record_id):
             deadline = replicas.clock.seconds() + quorum.timeout
-            return await self._run(record_id, quorum, deadline, decide_nothing)
+            return await self._run_rounds(record_id, quorum, deadline, decide_nothing)
 
-    async def _run(
+    async def _run_rounds(
         self,
         record_id: RecordId,
         quorum: QuorumOptions,
         deadline: float,
-        on_prepared: Callable[[Round], Awaitable[T]],
+        on_prepared: Callable[[PaxosRound], Awaitable[T]],
     ) -> T:
         """Run Paxos rounds until the callback succeeds, completing unfinished proposals first."""
         replicas = self.replicas
@@ -184,13 +187,13 @@ class ConditionalWriter:
             blank_proposal = Proposal(*record_id, self._ballots.next(replicas.wall_ms()))
             epoch = in_flight.enter()
             try:
-                round_ = Round(replicas, blank_proposal, quorum, epoch, deadline)
+                round_ = PaxosRound(replicas, blank_proposal, quorum, epoch, deadline)
                 open_proposal = await round_.prepare()
                 if open_proposal is None:
                     result = await on_prepared(round_)
                     self._last_round_s = replicas.clock.seconds() - started_at
                     return result
-                if not contention.yield_to(open_proposal, round_.known):
+                if not contention.yield_to(open_proposal, round_.merged_record):
                     await round_.decide(replace(open_proposal, ballot=blank_proposal.ballot))
                     continue
             except RoundLost as error:
@@ -202,31 +205,33 @@ class ConditionalWriter:
             await deferLater(replicas.clock, pause_s)  # type: ignore[arg-type]
         raise NotReady("Too many concurrent writes to this file. Try again.")
 
-    def _settings(self, request: ConditionalOrder) -> tuple[Bucket, QuorumOptions]:
+    def _current_settings(self, request: ConditionalRequest) -> tuple[Bucket, QuorumOptions]:
         """Return the bucket's current configuration and the write's quorum options."""
-        bucket = self.replicas.latest_of(request.bucket)
+        bucket = self.replicas.refresh_bucket(request.bucket)
         return bucket, self.replicas.quorum_for(bucket, request.options, "write")
 
-    def _remembered(self) -> int:
+    def _write_id_limit(self) -> int:
         """Return how many overwritten write ids per file all members retain for deduplication."""
         is_upgraded = self.replicas.view.protocol.all_support(HOSTS_AND_FEEDS)
         return REPLACED_IF_DECIDED_MAX if is_upgraded else REPLACED_MAX
 
-    async def _evaluate(self, pending: _Request, round_: Round) -> WriteResult:
+    async def _evaluate_condition(self, pending: _PendingWrite, round_: PaxosRound) -> WriteResult:
         """Evaluate the condition and finish the request, after a successful prepare phase."""
-        request = pending.order
-        record = round_.known
-        bucket, quorum = self._settings(request)
+        request = pending.request
+        record = round_.merged_record
+        bucket, quorum = self._current_settings(request)
         if not quorum.is_exact or quorum.copies != round_.quorum.copies:
             raise NotReady("The settings of the bucket have changed during this write. Try again.")
-        if record.has_write(pending.write):
+        if record.has_write(pending.write_id):
             return await self._earlier_result(pending, bucket, round_)
-        refusal = proposals.earlier_refusal(record, pending.write)
+        refusal = proposals.earlier_refusal(record, pending.write_id)
         if refusal is not None:
-            await self._confirm(round_)
-            raise _error(refusal, bucket, request)
+            await self._write_back(round_)
+            raise _refusal_error(refusal, bucket, request)
         may_have_proposal = pending.may_have_proposal
-        if may_have_proposal and record.may_have_forgotten(pending.began, self._remembered()):
+        if may_have_proposal and record.may_have_forgotten(
+            pending.start_stamp, self._write_id_limit()
+        ):
             raise NotReady(
                 "The outcome of this request is unknown, because the file has been overwritten "
                 "too often since it began. Read the file before you write it again."
@@ -234,28 +239,28 @@ class ConditionalWriter:
         newest = None
         if versioning_of(bucket.properties):
             # The new version gets a separate record, so the main record needs its own write-back.
-            await self._confirm(round_)
-            newest = await self._newest(bucket, request.key, quorum)
-            current = _current(newest)
+            await self._write_back(round_)
+            newest = await self._read_newest(bucket, request.key, quorum)
+            current = _live_version(newest)
         else:
             current = next(iter(record.siblings()), None)
         refusal = request.condition(current)
         if refusal is None:
             return await self._propose(pending, bucket, round_, newest)
-        await self._confirm(round_)
+        await self._write_back(round_)
         if may_have_proposal:
             stamp = self.replicas.stamp(after=record.newest_stamp())
             await round_.decide(
-                proposals.propose_refusal(round_.blank, pending.write, refusal, stamp)
+                proposals.propose_refusal(round_.blank_proposal, pending.write_id, refusal, stamp)
             )
-        raise _error(refusal, bucket, request)
+        raise _refusal_error(refusal, bucket, request)
 
     async def _propose(
-        self, pending: _Request, bucket: Bucket, round_: Round, newest: FileVersion | None
+        self, pending: _PendingWrite, bucket: Bucket, round_: PaxosRound, newest: FileVersion | None
     ) -> WriteResult:
         """Propose the version of a request whose condition holds."""
         replicas = self.replicas
-        record = round_.known
+        record = round_.merged_record
         versioning = versioning_of(bucket.properties)
         if versioning != "Enabled" and not proposals.has_position(record):
             raise NotReady(
@@ -265,50 +270,52 @@ class ConditionalWriter:
             )
         draft = pending.draft
         if draft is None:
-            draft = make_delete_marker(pending.write)
+            draft = make_delete_marker(pending.write_id)
             if not versioning:
-                draft = make_draft(write=pending.write, size=0, etag="", deleted=True)
-            draft = with_author(draft, pending.order.author)
-        if bucket.bucket_id in replicas.buckets.table.doubtful:
-            draft = isolated_writes.mark(draft)
+                draft = make_draft(write=pending.write_id, size=0, etag="", deleted=True)
+            draft = with_author(draft, pending.request.author)
+        if bucket.bucket_id in replicas.buckets.table.in_doubt_ids:
+            draft = isolated_writes.mark_isolated(draft)
         newest_stamp = record.newest_stamp()
         if newest is not None:
             newest_stamp = max(newest_stamp, newest.stamp, newest.version.stamp)
         stamp = replicas.stamp(after=newest_stamp)
-        proposal = proposals.propose_version(round_.blank, draft, stamp, record, versioning, newest)
-        require_client(pending.order.client_left)
+        proposal = proposals.propose_version(
+            round_.blank_proposal, draft, stamp, record, versioning, newest
+        )
+        require_client(pending.request.client_left)
         if not pending.may_have_proposal:
-            pending.began = stamp - 1
+            pending.start_stamp = stamp - 1
         pending.has_proposed = True
         acks = await round_.decide(proposal)
-        return self._result(pending, proposal.record, acks, proposal.version_id)
+        return self._make_result(pending, proposal.record, acks, proposal.version_id)
 
     async def _earlier_result(
-        self, pending: _Request, bucket: Bucket, round_: Round
+        self, pending: _PendingWrite, bucket: Bucket, round_: PaxosRound
     ) -> WriteResult:
         """Return the result of a request that an earlier round has committed."""
-        await self._confirm(round_)
-        record = round_.known
+        await self._write_back(round_)
+        record = round_.merged_record
         version_id = ""
         if versioning_of(bucket.properties):
-            quorum = self._for_reads(round_.quorum)
+            quorum = self._read_quorum(round_.quorum)
             _, attempts = await find_attempts(
-                self.replicas, bucket.bucket_id, quorum, pending.order.key, pending.write
+                self.replicas, bucket.bucket_id, quorum, pending.request.key, pending.write_id
             )
             version_id, record = attempts[0] if attempts else ("", record)
         acks = {name: copy.context for name, copy in round_.copies.items()}
-        return replace(self._result(pending, record, acks, version_id), is_repeated=True)
+        return replace(self._make_result(pending, record, acks, version_id), is_repeated=True)
 
-    def _result(
-        self, pending: _Request, record: Record, acks: Mapping[str, Context], version_id: str
+    def _make_result(
+        self, pending: _PendingWrite, record: Record, acks: Mapping[str, Context], version_id: str
     ) -> WriteResult:
         """Build the client's result, even if its version has since been overwritten."""
-        version = record.version_of(pending.write)
+        version = record.version_of(pending.write_id)
         if pending.draft is None:
             version = None
         elif version is None or version.deleted:
-            stamp = record.replaced.get(pending.write, pending.began)
-            version = pending.draft.named(ACTOR, 0, stamp).strip()
+            stamp = record.replaced.get(pending.write_id, pending.start_stamp)
+            version = pending.draft.with_dot(ACTOR, 0, stamp).strip()
         return WriteResult(
             coordinator=self.replicas.view.name,
             clocks=acks,
@@ -318,15 +325,15 @@ class ConditionalWriter:
             version_id=version_id,
         )
 
-    async def _confirm(self, round_: Round) -> None:
+    async def _write_back(self, round_: PaxosRound) -> None:
         """Ensure that a majority stores the record that the round has read."""
-        await self.replicas.write_back.confirm(
-            round_.record_id, round_.known, round_.copies, round_.quorum, round_.since
+        await self.replicas.write_back.ensure_majority(
+            round_.record_id, round_.merged_record, round_.copies, round_.quorum, round_.epoch
         )
 
     # Rejection by a quorum read, which does not preempt other nodes' rounds.
 
-    def _fails_locally(self, request: ConditionalOrder, bucket: Bucket) -> bool:
+    def _fails_locally(self, request: ConditionalRequest, bucket: Bucket) -> bool:
         """Return True if the local replica suggests that the condition will fail."""
         if versioning_of(bucket.properties):
             return True  # Only a quorum read can find the current version.
@@ -341,7 +348,7 @@ class ConditionalWriter:
         )
 
     async def _refuse_by_read(
-        self, request: ConditionalOrder, bucket: Bucket, quorum: QuorumOptions
+        self, request: ConditionalRequest, bucket: Bucket, quorum: QuorumOptions
     ) -> None:
         """Raise if a quorum read shows that the condition fails.
 
@@ -350,40 +357,42 @@ class ConditionalWriter:
         if not request.attempt.first:
             return  # An earlier attempt may have sent a proposal.
         if versioning_of(bucket.properties):
-            newest = await self._newest(bucket, request.key, quorum)
+            newest = await self._read_newest(bucket, request.key, quorum)
             if newest is not None and newest.version.write == request.attempt.write:
                 return
-            refusal = request.condition(_current(newest))
+            refusal = request.condition(_live_version(newest))
         else:
             record_id = (bucket.bucket_id, request.key.encode())
-            with self.replicas.in_flight.work() as epoch:
+            with self.replicas.in_flight.track() as epoch:
                 read_result = await self.replicas.reader.read(
-                    *record_id, self._for_reads(quorum), False
+                    *record_id, self._read_quorum(quorum), False
                 )
                 if read_result.record.has_write(request.attempt.write):
                     return
                 refusal = request.condition(next(iter(read_result.record.siblings()), None))
                 if refusal is not None:
-                    await self.replicas.write_back.confirm(
+                    await self.replicas.write_back.ensure_majority(
                         record_id, read_result.record, read_result.records, quorum, epoch
                     )
         if refusal is not None:
-            raise _error(refusal, bucket, request)
+            raise _refusal_error(refusal, bucket, request)
 
-    async def _newest(self, bucket: Bucket, key: str, quorum: QuorumOptions) -> FileVersion | None:
-        return (await find_newest(self.replicas, bucket, self._for_reads(quorum), key))[0]
+    async def _read_newest(
+        self, bucket: Bucket, key: str, quorum: QuorumOptions
+    ) -> FileVersion | None:
+        return (await find_newest(self.replicas, bucket, self._read_quorum(quorum), key))[0]
 
-    def _for_reads(self, quorum: QuorumOptions) -> QuorumOptions:
+    def _read_quorum(self, quorum: QuorumOptions) -> QuorumOptions:
         """Convert write quorum options to those for a majority read."""
         n = min(quorum.copies, len(self.replicas.view.ring.hosts))
-        return attrs.evolve(quorum, n=n, kept=n, r=majority(n))
+        return attrs.evolve(quorum, n=n, permanent_n=n, r=majority(n))
 
 
-def _current(newest: FileVersion | None) -> Version | None:
+def _live_version(newest: FileVersion | None) -> Version | None:
     return None if newest is None or newest.is_delete_marker else newest.version
 
 
-def _error(refusal: Refusal, bucket: Bucket, request: ConditionalOrder) -> Exception:
+def _refusal_error(refusal: Refusal, bucket: Bucket, request: ConditionalRequest) -> Exception:
     if isinstance(request.condition, Guard):
         return request.condition.error()
     if refusal == "missing":

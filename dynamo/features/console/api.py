@@ -14,12 +14,12 @@ from blake3 import blake3
 from msgspec import UNSET, UnsetType
 
 from dynamo.features.console.scripts import join_scripts
-from dynamo.http.errors import JSON, Answer, NoSuchRoute, NotForS3, json_answer
+from dynamo.http.errors import JSON, HttpResponse, NoSuchRoute, NotForS3, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Returned, about, describe
+from dynamo.http.route_description import ResponseSpec, describe, documented
 from dynamo.http.site import ApiRoutes
-from dynamo.rest.conditional_requests import is_known
-from dynamo.rest.parameters import UNCHANGED, UNLESS_KNOWN, VERSION_TAG
+from dynamo.rest.conditional_requests import is_not_modified
+from dynamo.rest.parameters import ETAG_HEADER, IF_NONE_MATCH_HEADER, NOT_MODIFIED
 
 LINKS = (
     "/openapi.json",
@@ -63,10 +63,10 @@ class _Greeting(msgspec.Struct, kw_only=True):
     links: tuple[str, ...] = LINKS
 
 
-_HTML = "text/html"
-_VARIES = (b"Vary", b"Accept")
-_TO_CONSOLE = Returned(None, "The console is at `/`.", {"Location": str})
-_FILES = {content_type.decode().partition(";")[0]: str for content_type in TYPES.values()}
+_HTML_TYPE = "text/html"
+_VARY_HEADER = (b"Vary", b"Accept")
+_CONSOLE_REDIRECT = ResponseSpec(None, "The console is at `/`.", {"Location": str})
+_FILE_TYPES = {content_type.decode().partition(";")[0]: str for content_type in TYPES.values()}
 
 
 @attrs.define(eq=False)
@@ -87,102 +87,110 @@ class ConsoleApi:
     @describe(
         "Node",
         needs="greeting",
-        answers={
-            200: Returned({JSON.decode(): _Greeting, _HTML: str}, "Links, or the console."),
-            304: UNCHANGED,
+        responses={
+            200: ResponseSpec(
+                {JSON.decode(): _Greeting, _HTML_TYPE: str}, "Links, or the console."
+            ),
+            304: NOT_MODIFIED,
         },
     )
-    def get_front_page(self, request: Request) -> Answer:
+    def get_front_page(self, request: Request) -> HttpResponse:
         """Get the API's entry points. A browser gets the console."""
         if request.is_signed_for_s3:
             raise NotForS3
-        if _HTML in (request.header(b"accept") or ""):
-            return self._unless_known(request, "index.html")
+        if _HTML_TYPE in (request.header(b"accept") or ""):
+            return self._serve_file(request, "index.html")
         return self._greet(request)
 
     @app.route("/v1", methods=["GET"])
     @describe(
         "Node",
         needs="greeting",
-        answers={
+        responses={
             200: _Greeting,
-            303: Returned(None, "A browser is redirected to the API reference.", {"Location": str}),
+            303: ResponseSpec(
+                None, "A browser is redirected to the API reference.", {"Location": str}
+            ),
         },
     )
-    def get_links(self, request: Request) -> Answer:
+    def get_links(self, request: Request) -> HttpResponse:
         """Get the API's entry points. A browser is redirected to the API reference."""
-        if _HTML in (request.header(b"accept") or ""):
-            return Answer(303, [(b"Location", _Greeting().reference.encode()), _VARIES])
+        if _HTML_TYPE in (request.header(b"accept") or ""):
+            return HttpResponse(303, [(b"Location", _Greeting().reference.encode()), _VARY_HEADER])
         return self._greet(request)
 
-    def _greet(self, request: Request) -> Answer:
+    def _greet(self, request: Request) -> HttpResponse:
         is_anonymous = request.access.kind == "nobody"
         content = _Greeting() if is_anonymous else _Greeting(node=self.name, cluster=self.cluster)
-        return json_answer(content, headers=[_VARIES])
+        return json_response(content, headers=[_VARY_HEADER])
 
     @app.route("/console", methods=["GET"])
-    @describe("Node", needs="nothing", answers={303: _TO_CONSOLE})
-    def find_console(self, request: Request) -> Answer:
+    @describe("Node", needs="nothing", responses={303: _CONSOLE_REDIRECT})
+    def find_console(self, request: Request) -> HttpResponse:
         """Redirect to the console."""
-        return _to_console(request)
+        return _redirect_to_console(request)
 
     @app.route("/console/<rest:file>", methods=["GET"])
     @describe(
         "Node",
         needs="nothing",
-        path={"file": about(str, "The file name, such as `style.css`.")},
-        headers=UNLESS_KNOWN,
-        answers={200: Returned(_FILES, "The file.", VERSION_TAG), 303: _TO_CONSOLE, 304: UNCHANGED},
+        path={"file": documented(str, "The file name, such as `style.css`.")},
+        headers=IF_NONE_MATCH_HEADER,
+        responses={
+            200: ResponseSpec(_FILE_TYPES, "The file.", ETAG_HEADER),
+            303: _CONSOLE_REDIRECT,
+            304: NOT_MODIFIED,
+        },
         errors=(NoSuchRoute,),
     )
-    def get_console_file(self, request: Request, file: str) -> Answer:
+    def get_console_file(self, request: Request, file: str) -> HttpResponse:
         """Get a file of the console."""
         if file in ("", "index.html"):
-            return _to_console(request)
-        if file not in load_files():
+            return _redirect_to_console(request)
+        if file not in build_responses():
             raise NoSuchRoute(f"The console has no file {file!r}.")
-        return self._unless_known(request, file)
+        return self._serve_file(request, file)
 
-    def _unless_known(self, request: Request, file: str) -> Answer:
+    def _serve_file(self, request: Request, file: str) -> HttpResponse:
         """Return a file, or status 304 if the browser has it already."""
         accepts_gzip = "gzip" in (request.header(b"accept-encoding") or "")
-        response = _packed(file) if accepts_gzip else load_files()[file]
+        response = _gzip_response(file) if accepts_gzip else build_responses()[file]
         etag = dict(response.headers)[b"ETag"].decode()
-        if not is_known(request, etag):
+        if not is_not_modified(request, etag):
             return response
-        return Answer(304, [h for h in response.headers if h[0] != b"Content-Type"])
+        return HttpResponse(304, [h for h in response.headers if h[0] != b"Content-Type"])
 
 
-def _to_console(request: Request) -> Answer:
+def _redirect_to_console(request: Request) -> HttpResponse:
     """Redirect to the console with a relative URL, since a proxy may add a path prefix."""
-    return Answer(303, [(b"Location", b"./" if request.path == b"/console" else b"../")])
+    return HttpResponse(303, [(b"Location", b"./" if request.path == b"/console" else b"../")])
 
 
 @cache
 def read_files() -> Mapping[str, bytes]:
     """Return the content of all files of the console by path. All nodes of a process share it."""
-    return dict(_read(resources.files("dynamo.features.console") / "static", ""))
+    return dict(_read_directory(resources.files("dynamo.features.console") / "static", ""))
 
 
 @cache
-def load_files() -> dict[str, Answer]:
+def build_responses() -> dict[str, HttpResponse]:
     """Return the responses for all files of the console by path."""
     files = dict(read_files())
     scripts = {name: content.decode() for name, content in files.items() if name.endswith(".js")}
     files |= {name: text.encode() for name, text in join_scripts(scripts).items()}
-    return {name: _answer(name, content) for name, content in files.items()}
+    return {name: _file_response(name, content) for name, content in files.items()}
 
 
-def _read(folder: Traversable, prefix: str) -> Iterable[tuple[str, bytes]]:
+def _read_directory(folder: Traversable, prefix: str) -> Iterable[tuple[str, bytes]]:
     """Yield the path and content of each servable file under a directory."""
     for entry in folder.iterdir():
         if entry.is_dir():
-            yield from _read(entry, f"{prefix}{entry.name}/")
+            yield from _read_directory(entry, f"{prefix}{entry.name}/")
         elif entry.name.rpartition(".")[2] in TYPES:
             yield prefix + entry.name, entry.read_bytes()
 
 
-def _answer(name: str, content: bytes) -> Answer:
+def _file_response(name: str, content: bytes) -> HttpResponse:
     headers = [
         (b"Content-Type", TYPES[name.rpartition(".")[2]]),
         (b"ETag", b'"%s"' % blake3(content).hexdigest(16).encode()),
@@ -193,13 +201,13 @@ def _answer(name: str, content: bytes) -> Answer:
     if name.endswith(DOCUMENTS):
         # Under `no-referrer`, a browser would hide the origin of the page's own forms.
         headers += [(b"Content-Security-Policy", POLICY), (b"Referrer-Policy", b"same-origin")]
-    return Answer(200, headers, content)
+    return HttpResponse(200, headers, content)
 
 
 @cache
-def _packed(file: str) -> Answer:
+def _gzip_response(file: str) -> HttpResponse:
     """Return a file's gzip response, with its own ETag. Lazy, as few nodes serve the console."""
-    response = load_files()[file]
+    response = build_responses()[file]
     headers = [(n, v[:-1] + b'-gzip"' if n == b"ETag" else v) for n, v in response.headers]
     body = gzip.compress(response.body, mtime=0)
-    return Answer(response.status, [*headers, (b"Content-Encoding", b"gzip")], body)
+    return HttpResponse(response.status, [*headers, (b"Content-Encoding", b"gzip")], body)

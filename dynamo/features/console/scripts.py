@@ -11,19 +11,21 @@ import json
 import re
 from collections.abc import Mapping
 
-FIRST = "app.js"
+ENTRY_MODULE = "app.js"
 
 _IMPORT = re.compile(r'^import (?:\{([^}]*)\}|\* as (\w+)) from "\./([^"]+)";', re.MULTILINE)
-_LATER = re.compile(r'\bimport\("\./([^"]+)"\)')
-_DECLARED = re.compile(r"^export ((?:async )?(?:function\*?|const|class) (\w+))", re.MULTILINE)
-_LISTED = re.compile(r"(?:^|(?<=;))export ?\{([^}]*)\};", re.MULTILINE)
-_OTHER = re.compile(r"^(?:import|export) .*", re.MULTILINE)
+_DYNAMIC_IMPORT = re.compile(r'\bimport\("\./([^"]+)"\)')
+_EXPORT_DECLARATION = re.compile(
+    r"^export ((?:async )?(?:function\*?|const|class) (\w+))", re.MULTILINE
+)
+_EXPORT_LIST = re.compile(r"(?:^|(?<=;))export ?\{([^}]*)\};", re.MULTILINE)
+_UNSUPPORTED_STATEMENT = re.compile(r"^(?:import|export) .*", re.MULTILINE)
 
 _REGISTRY = """const $bodies = {}, $done = {};
 export const $define = (name, body) => void ($bodies[name] ??= body);
 export const $need = name => ($done[name] ??= $bodies[name]());
 """
-_USE_REGISTRY = f'import {{$define, $need}} from "./{FIRST}";\n'
+_USE_REGISTRY = f'import {{$define, $need}} from "./{ENTRY_MODULE}";\n'
 
 
 def join_scripts(sources: Mapping[str, str]) -> dict[str, str]:
@@ -31,15 +33,17 @@ def join_scripts(sources: Mapping[str, str]) -> dict[str, str]:
 
     Raise `ValueError` for a module that cannot be joined.
     """
-    entry_modules = _imported_by(FIRST, sources)
-    bundles = {FIRST: _REGISTRY + _join(FIRST, entry_modules, sources)}
-    for page in {name for source in sources.values() for name in _LATER.findall(source)}:
-        page_modules = [name for name in _imported_by(page, sources) if name not in entry_modules]
-        bundles[page] = _USE_REGISTRY + _join(page, page_modules, sources)
+    entry_modules = _list_dependencies(ENTRY_MODULE, sources)
+    bundles = {ENTRY_MODULE: _REGISTRY + _bundle_modules(ENTRY_MODULE, entry_modules, sources)}
+    for page in {name for source in sources.values() for name in _DYNAMIC_IMPORT.findall(source)}:
+        page_modules = [
+            name for name in _list_dependencies(page, sources) if name not in entry_modules
+        ]
+        bundles[page] = _USE_REGISTRY + _bundle_modules(page, page_modules, sources)
     return bundles
 
 
-def _imported_by(name: str, sources: Mapping[str, str]) -> list[str]:
+def _list_dependencies(name: str, sources: Mapping[str, str]) -> list[str]:
     """Return a module and all that it imports, directly or not."""
     modules: list[str] = []
 
@@ -57,33 +61,33 @@ def _imported_by(name: str, sources: Mapping[str, str]) -> list[str]:
     return modules
 
 
-def _join(main: str, names: list[str], sources: Mapping[str, str]) -> str:
+def _bundle_modules(main: str, names: list[str], sources: Mapping[str, str]) -> str:
     """Return a script that defines these modules, runs `main`, and exports what `main` exports."""
-    export_list = ", ".join(_exports(sources[main]))
+    export_list = ", ".join(_parse_exports(sources[main]))
     run_statement = f"export const {{{export_list}}} = $need({json.dumps(main)});\n"
-    return "".join(_define(name, sources[name]) for name in names) + run_statement
+    return "".join(_wrap_module(name, sources[name]) for name in names) + run_statement
 
 
-def _exports(source: str) -> dict[str, str]:
+def _parse_exports(source: str) -> dict[str, str]:
     """Map a module's exported names to their local names."""
-    exports = {name: name for _, name in _DECLARED.findall(source)}
-    for export_list in _LISTED.findall(source):
+    exports = {name: name for _, name in _EXPORT_DECLARATION.findall(source)}
+    for export_list in _EXPORT_LIST.findall(source):
         exports |= {words[-1]: words[0] for words in map(str.split, export_list.split(","))}
     return exports
 
 
-def _define(name: str, source: str) -> str:
+def _wrap_module(name: str, source: str) -> str:
     def rewrite_import(match: re.Match[str]) -> str:
         names = match[2] or "{" + match[1].replace(" as ", ": ") + "}"
         return f"const {names} = $need({json.dumps(match[3])});"
 
-    body = _LISTED.sub("", _DECLARED.sub(r"\1", _IMPORT.sub(rewrite_import, source)))
-    if (unsupported := _OTHER.search(body)) is not None:
+    body = _EXPORT_LIST.sub("", _EXPORT_DECLARATION.sub(r"\1", _IMPORT.sub(rewrite_import, source)))
+    if (unsupported := _UNSUPPORTED_STATEMENT.search(body)) is not None:
         raise ValueError(
             f"{name} has a form of import or export that is not known: {unsupported[0]}"
         )
     export_list = ", ".join(
         public if public == local else f"{public}: {local}"
-        for public, local in _exports(source).items()
+        for public, local in _parse_exports(source).items()
     )
     return f"$define({json.dumps(name)}, () => {{\n{body}\nreturn {{{export_list}}};\n}});\n"

@@ -9,8 +9,8 @@ import msgspec
 
 from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
 from dynamo.features.deliveries.service import DeliveryService
-from dynamo.features.versioning.api import bucket_name
-from dynamo.http.errors import Answer, json_answer
+from dynamo.features.versioning.api import decode_bucket_name
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
@@ -34,18 +34,18 @@ class DeliveriesApi:
     app = ApiRoutes()
 
     @app.route("/v1/deliveries", methods=["GET"])
-    @describe("Changes", answers={200: _Deliveries})
-    async def list_all_deliveries(self, request: Request) -> Answer:
+    @describe("Changes", responses={200: _Deliveries})
+    async def list_all_deliveries(self, request: Request) -> HttpResponse:
         """Get the state of the webhooks and mirrors of all buckets."""
         await self.coordinator.list_buckets()  # Fails if this node has not joined yet.
-        return json_answer(_Deliveries(await self.deliveries.describe()))
+        return json_response(_Deliveries(await self.deliveries.read_statuses()))
 
     @app.route("/v1/buckets/<bucket>/deliveries", methods=["GET"])
-    @describe("Changes", needs="GetBucketNotification", answers={200: _Deliveries})
-    async def list_deliveries(self, request: Request, bucket: str) -> Answer:
+    @describe("Changes", needs="GetBucketNotification", responses={200: _Deliveries})
+    async def list_deliveries(self, request: Request, bucket: str) -> HttpResponse:
         """Get the state of the webhooks and mirrors of a bucket."""
-        source = await self.coordinator.find_bucket(bucket_name(bucket))
-        return json_answer(_Deliveries(await self.deliveries.describe(source.name)))
+        source = await self.coordinator.find_bucket(decode_bucket_name(bucket))
+        return json_response(_Deliveries(await self.deliveries.read_statuses(source.name)))
 
 
 def delivery_readings(deliveries: DeliveryService) -> Iterator[Gauge]:
@@ -53,7 +53,7 @@ def delivery_readings(deliveries: DeliveryService) -> Iterator[Gauge]:
     by_target: dict[tuple[str, str], list[DeliveryStatus]] = {
         target: [] for target in deliveries.schedulers
     }
-    for status in deliveries.describe_own():
+    for status in deliveries.local_statuses():
         by_target[status.kind, status.target].append(status)
 
     def make_gauge(name: str, aggregate: Callable[[Iterable[float]], float], field: str) -> Gauge:

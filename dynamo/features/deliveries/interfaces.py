@@ -28,7 +28,7 @@ class DeliveryFailed(Unavailable):
 class FileFailure(NamedTuple):
     """Why one file of a batch failed."""
 
-    why: str
+    reason: str
 
     refused_bytes: int | None
     """Size of the file that the target rejected, or None if the failure was local."""
@@ -38,19 +38,19 @@ class FilesFailed(DeliveryFailed):
     """A partial failure: these files failed, and the rest of the batch was delivered."""
 
     def __init__(self, files: Mapping[str, FileFailure]) -> None:
-        super().__init__(next(iter(files.values())).why)
+        super().__init__(next(iter(files.values())).reason)
         self.files = files
 
 
-class Audited(NamedTuple):
+class AuditStepResult(NamedTuple):
     """The result of one step of an audit."""
 
-    missed: Sequence[Change]
+    missed_changes: Sequence[Change]
     """Synthetic changes for files that the target lacks and that are not queued."""
 
     ends_round: bool
 
-    trouble: str = ""
+    warning: str = ""
     """A description of any non-fatal failure."""
 
 
@@ -66,7 +66,7 @@ class ChangeSender(Protocol):
         """Maximum changes per call of `send`."""
 
     @property
-    def alone_above(self) -> float:
+    def batched_bytes_max(self) -> float:
         """Files larger than this many bytes are not batched."""
 
     def is_wanted(self, change: Change) -> bool:
@@ -79,7 +79,7 @@ class ChangeSender(Protocol):
         stops. Changes may be outdated or duplicated.
         """
 
-    async def check(self) -> None:
+    async def probe_target(self) -> None:
         """Probe the target while the worker is idle. Raise if it is unreachable."""
 
 
@@ -92,13 +92,13 @@ class AuditingSender(ChangeSender, Protocol):
     def audit_at(self) -> float:
         """The reactor time at which the next audit step is due."""
 
-    async def audit(self, is_waiting: Callable[[str], bool]) -> Audited:
+    async def audit(self, is_waiting: Callable[[str], bool]) -> AuditStepResult:
         """Run one audit step, raising like `send`. `is_waiting(key)` tells if a file is queued."""
 
-    def hurry(self) -> None:
+    def request_fast_round(self) -> None:
         """Start a fast audit round, unless one is already running."""
 
-    def amend(self, status: DeliveryStatus) -> DeliveryStatus:
+    def amend_status(self, status: DeliveryStatus) -> DeliveryStatus:
         """Add the audit's findings to a delivery status."""
 
 
@@ -109,7 +109,7 @@ class TargetKind(Protocol):
     def kind(self) -> Kind: ...
 
     @property
-    def at_once(self) -> Mapping[str, int]:
+    def concurrency_limits(self) -> Mapping[str, int]:
         """The concurrency limit of each known target, by name, shared by all buckets."""
 
     def list_deliveries(self, bucket: Bucket) -> Iterable[Delivery]:

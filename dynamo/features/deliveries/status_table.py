@@ -6,14 +6,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from dynamo.client.terminal import print_table, print_text
-from dynamo.text.phrases import MISSING, format_count, names, number, span
+from dynamo.text.phrases import MISSING, format_count, render_duration, render_names, render_number
 
 Json = Mapping[str, Any]
 
 ROWS_MAX = 10
 """Maximum rows shown without --all."""
 
-HEAD = ("BUCKET", "TARGET", "STATE", "WAITING", "BEHIND", "SENT")
+COLUMNS = ("BUCKET", "TARGET", "STATE", "WAITING", "BEHIND", "SENT")
 NOUNS = {"webhook": "webhook", "copy": "mirror"}
 
 _STATES = {
@@ -32,17 +32,17 @@ def print_deliveries(deliveries: Sequence[Json], now: float, *, everything: bool
     visible_deliveries = sorted_deliveries if everything else sorted_deliveries[:ROWS_MAX]
     if visible_deliveries:
         print_table(
-            HEAD,
-            [_row(delivery, now) for delivery in visible_deliveries],
+            COLUMNS,
+            [_format_row(delivery, now) for delivery in visible_deliveries],
             right="WAITING BEHIND SENT",
         )
     if hidden_count := len(sorted_deliveries) - len(visible_deliveries):
         print_text(
-            f"{number(hidden_count)} more {'is' if hidden_count == 1 else 'are'} not listed "
+            f"{render_number(hidden_count)} more {'is' if hidden_count == 1 else 'are'} not listed "
             "(use --all)."
         )
     for sentence in dict.fromkeys(
-        message for delivery in visible_deliveries for message in _failures(delivery)
+        message for delivery in visible_deliveries for message in _describe_failures(delivery)
     ):
         print_text(sentence)
 
@@ -53,28 +53,28 @@ def _urgency(delivery: Json) -> tuple[int, bool, str, str]:
     return rank, not delivery["refused"], delivery["bucket"], delivery["target"]
 
 
-def _target(delivery: Json) -> str:
+def _format_target(delivery: Json) -> str:
     noun = NOUNS.get(delivery["kind"], delivery["kind"])
     return f"{noun} {delivery['title'] or delivery['target']}"
 
 
-def _row(delivery: Json, now: float) -> tuple[str, ...]:
+def _format_row(delivery: Json, now: float) -> tuple[str, ...]:
     state = _STATES.get(delivery["state"]) or str(delivery["state"])
     if delivery.get("held") and not delivery["failing_since_ms"]:
         state = "stopped" if delivery["is_stopped"] else "conflicts"
     elif delivery["state"] == "sending" and has_only_refused(delivery):
         state = "files rejected"
     elif delivery["failing_since_ms"]:
-        state += f" for {span(now - delivery['failing_since_ms'] / 1000)}"
+        state += f" for {render_duration(now - delivery['failing_since_ms'] / 1000)}"
     is_known = delivery["state"] not in ("unknown", "unserved")
-    waiting = number(delivery["waiting"]) + "+" * delivery["has_more"]
+    waiting = render_number(delivery["waiting"]) + "+" * delivery["has_more"]
     return (
         delivery["bucket"],
-        _target(delivery),
+        _format_target(delivery),
         state,
         waiting if delivery["waiting"] else MISSING,
-        span(delivery["behind_s"]) if delivery["behind_s"] >= 1 else MISSING,
-        number(delivery["sent"]) if is_known else MISSING,
+        render_duration(delivery["behind_s"]) if delivery["behind_s"] >= 1 else MISSING,
+        render_number(delivery["sent"]) if is_known else MISSING,
     )
 
 
@@ -83,16 +83,16 @@ def has_only_refused(delivery: Json) -> bool:
     return 0 < delivery["waiting"] <= delivery["refused"] and not delivery["has_more"]
 
 
-def name_refused(delivery: Json) -> tuple[str, str]:
+def format_refused(delivery: Json) -> tuple[str, str]:
     """Return the formatted count of rejected files, and some example keys."""
     count = "more than " * delivery.get("has_more_refused", False)
     count += format_count(delivery["refused"], "file")
     keys = delivery["refused_keys"]
     is_complete = delivery["refused"] <= len(keys)
-    return count, names(keys) if is_complete else f"{', '.join(keys)} and others"
+    return count, render_names(keys) if is_complete else f"{', '.join(keys)} and others"
 
 
-def _failures(delivery: Json) -> Iterator[str]:
+def _describe_failures(delivery: Json) -> Iterator[str]:
     if delivery.get("held"):
         # Without another failure, `last_error` lists the conflicts and how to resolve them.
         summary = (
@@ -100,13 +100,16 @@ def _failures(delivery: Json) -> Iterator[str]:
             "for advice."
         )
         reason = summary if delivery["failing_since_ms"] else delivery["last_error"]
-        yield f"The {_target(delivery)} needs a decision. {reason}"
+        yield f"The {_format_target(delivery)} needs a decision. {reason}"
     if delivery["failing_since_ms"]:
         verb = "is blocked" if delivery["is_unreadable"] else "is failing"
-        yield f"The {_target(delivery)} {verb}: {delivery['last_error']}"
+        yield f"The {_format_target(delivery)} {verb}: {delivery['last_error']}"
     if delivery["refused"]:
-        count, examples = name_refused(delivery)
-        yield f"The {_target(delivery)} rejects {count} of {delivery['bucket']}: {examples}."
+        count, examples = format_refused(delivery)
+        yield f"The {_format_target(delivery)} rejects {count} of {delivery['bucket']}: {examples}."
     if omissions := delivery.get("omissions"):
         bucket = delivery["bucket"]
-        yield f"Some copies of {bucket} in the {_target(delivery)} lack {names(omissions)}."
+        yield (
+            f"Some copies of {bucket} in the {_format_target(delivery)} lack "
+            f"{render_names(omissions)}."
+        )

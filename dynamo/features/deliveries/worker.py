@@ -26,12 +26,12 @@ from dynamo.features.deliveries.interfaces import (
 )
 from dynamo.features.deliveries.progress import DeliveryProgress, ProgressRecord
 from dynamo.features.deliveries.rules.backlog import PAUSE_MAX_S, Backlog
-from dynamo.features.deliveries.rules.deliveries import KEYS_SHOWN, Delivery, DeliveryStatus
+from dynamo.features.deliveries.rules.deliveries import EXAMPLE_KEYS_MAX, Delivery, DeliveryStatus
 from dynamo.features.feed.rules.changes import EVERYTHING, Change, Feed, PositionExpired
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Semaphore
 
-WAIT_S = 60.0
+LONG_POLL_S = 60.0
 """Long-poll timeout for reading the feed."""
 
 GATHER_S = 0.1
@@ -40,13 +40,13 @@ GATHER_S = 0.1
 RETRY_S = 0.5
 """Initial backoff after a failed feed read."""
 
-SAVE_S = 1.0
+SAVE_INTERVAL_S = 1.0
 """Minimum checkpoint interval. It grows by this much per 100 changes awaiting retry."""
 
-CHECK_S = 60.0
+CHECK_INTERVAL_S = 60.0
 """Interval between probes of an idle target."""
 
-CHECK_AGAIN_S = 10.0
+RECHECK_INTERVAL_S = 10.0
 """Interval between probes after a failure."""
 
 RECORDS_AT_ONCE = 16
@@ -79,20 +79,20 @@ class WorkerContext:
     keep_s: float
     """The change feed's retention, after which a position expires."""
 
-    share: int = 0
+    page_size: int = 0
     """Each worker's feed page size, which also bounds its retry list."""
 
-    records: Semaphore = attrs.field(factory=lambda: Semaphore(RECORDS_AT_ONCE))
+    checkpoint_slots: Semaphore = attrs.field(factory=lambda: Semaphore(RECORDS_AT_ONCE))
 
 
 class TargetScheduler:
-    """Lets the workers of one target send round robin, at most `at_once` at a time."""
+    """Lets the workers of one target send round robin, at most `concurrency_limit` at a time."""
 
     def __init__(self, concurrency_limit: int) -> None:
-        self.at_once = concurrency_limit
+        self.concurrency_limit = concurrency_limit
         self.sent = self.failed = 0
         """Counts of delivered changes and failed attempts in this process."""
-        self.checks = Semaphore(CHECKS_AT_ONCE)
+        self.probe_slots = Semaphore(CHECKS_AT_ONCE)
         self._ready: OrderedDict[DeliveryWorker, None] = OrderedDict()
         self._running = 0
         self._is_starting = False
@@ -104,7 +104,7 @@ class TargetScheduler:
             return
         self._is_starting = True
         try:
-            while self._running < self.at_once and self._ready:
+            while self._running < self.concurrency_limit and self._ready:
                 next_worker = next(iter(self._ready))
                 self._running += 1
                 if next_worker.send_next():
@@ -142,11 +142,11 @@ class DeliveryWorker:
         self._backlog = Backlog("", self.delivery.created_ms)
         self._unread_ms: int | None = None
         """Time since which the feed may have unread changes, or None when caught up."""
-        self._unreadable = (0, "")
+        self._feed_failure = (0, "")
         """Start time and last error of the current failure to read the feed."""
-        self._lost = (0, "")
+        self._probe_failure = (0, "")
         """Start time and last error of the current failure to probe the target."""
-        self._unaudited = (0, "")
+        self._audit_failure = (0, "")
         """Start time and last error of the current audit failure."""
         self._auditor = sender if isinstance(sender, AuditingSender) else None
         self._has_dropped = False
@@ -154,50 +154,56 @@ class DeliveryWorker:
         self._work = CoroutineGroup()
         self._has_capacity: Deferred[None] | None = None
         """Fires when the backlog has capacity for the next page."""
-        self._pause: IDelayedCall | None = None
+        self._retry_timer: IDelayedCall | None = None
         self._is_stopped = self._is_saving = self._is_changed = False
 
     def start(self) -> None:
         """Resume from the stored checkpoint."""
-        self._work.begin(self._follow())
-        self._work.begin(self._check())
+        self._work.spawn(self._follow_feed())
+        self._work.spawn(self._run_probes())
         if self._auditor is not None:
-            self._work.begin(self._audit(self._auditor))
+            self._work.spawn(self._run_audit(self._auditor))
 
     def stop(self) -> None:
         """Cancel all work in flight. The next worker repeats it."""
         self._is_stopped = True
-        if self._pause is not None and self._pause.active():
-            self._pause.cancel()
+        if self._retry_timer is not None and self._retry_timer.active():
+            self._retry_timer.cancel()
         self._work.cancel()
 
-    async def save(self) -> None:
+    async def save_checkpoint(self) -> None:
         """Save the checkpoint if it has changed. A failure only causes duplicates."""
         if not self._is_changed:
             return
-        async with self._holding(self._context.records):
+        async with self._hold_slot(self._context.checkpoint_slots):
             self._is_changed = False
             backlog = self._backlog
             progress = self._progress
             progress.position = backlog.position
             progress.since_ms = backlog.since_ms
-            progress.refused = 0 if self._auditor is None else len(backlog) - backlog.unrefused
+            progress.refused = (
+                0 if self._auditor is None else len(backlog) - backlog.unrefused_count
+            )
             try:
-                await self.record.save(progress, backlog.set_aside)
+                await self.record.save(progress, backlog.retry_list)
             except BaseException as error:
                 self._is_changed = True
                 if not isinstance(error, DynamoError):
                     raise
 
-    def describe(self) -> DeliveryStatus:
+    def make_status(self) -> DeliveryStatus:
         backlog = self._backlog
         delivery = self.delivery
-        refused_keys = self._backlog.refused
+        refused_keys = self._backlog.refused_keys
         fields = msgspec.structs.asdict(self._progress)
         del fields["position"], fields["since_ms"], fields["skips_before_ms"], fields["refused"]
         now_ms = self._wall_ms()
-        is_unreadable = bool(self._unreadable[0])
-        if (blocker := self._unreadable if is_unreadable else max(self._lost, self._unaudited))[0]:
+        is_unreadable = bool(self._feed_failure[0])
+        if (
+            blocker := self._feed_failure
+            if is_unreadable
+            else max(self._probe_failure, self._audit_failure)
+        )[0]:
             fields["failing_since_ms"], fields["last_error"] = blocker
             fields["last_error_ms"] = now_ms
         pending_times = [
@@ -206,7 +212,7 @@ class DeliveryWorker:
         oldest_ms = max(min(pending_times, default=now_ms), delivery.created_ms)
         is_busy = bool(pending_times) or not backlog.position or self._progress.has_more_refused
         status = DeliveryStatus(
-            **name_delivery(self.record.bucket, delivery),
+            **identify_delivery(self.record.bucket, delivery),
             state="failing" if fields["failing_since_ms"] else "sending" if is_busy else "current",
             address=self._sender.address,
             member=self.record.coordinator.name,
@@ -215,34 +221,36 @@ class DeliveryWorker:
             behind_s=max(0, now_ms - oldest_ms) / 1000 if pending_times else 0.0,
             is_unreadable=is_unreadable,
             refused=len(refused_keys),
-            refused_keys=tuple(refused_keys[:KEYS_SHOWN]),
+            refused_keys=tuple(refused_keys[:EXAMPLE_KEYS_MAX]),
             **fields,
         )
-        return status if self._auditor is None else self._auditor.amend(status)
+        return status if self._auditor is None else self._auditor.amend_status(status)
 
     # Reading.
 
-    async def _follow(self) -> None:
+    async def _follow_feed(self) -> None:
         position = ""
         retries = 0
         while not self._is_stopped:
             try:
-                position = await (self._read(position) if position else self._load())
+                position = await (
+                    self._read_page(position) if position else self._load_checkpoint()
+                )
                 retries = 0
             except PositionExpired:
                 position = self._start_full_scan()
             except Exception as error:
                 if self._is_stopped:
                     return
-                reason = f"The change feed cannot be read. {self._explain(error)}"
-                self._unreadable = (self._unreadable[0] or self._wall_ms(), reason)
-                self._unread_ms = self._unread_ms or self._unreadable[0]
+                reason = f"The change feed cannot be read. {self._explain_error(error)}"
+                self._feed_failure = (self._feed_failure[0] or self._wall_ms(), reason)
+                self._unread_ms = self._unread_ms or self._feed_failure[0]
                 await deferLater(self._clock, backoff(retries, RETRY_S, PAUSE_MAX_S))
                 retries += 1
 
-    async def _load(self) -> str:
+    async def _load_checkpoint(self) -> str:
         """Load the checkpoint, and return its feed position."""
-        async with self._holding(self._context.records):
+        async with self._hold_slot(self._context.checkpoint_slots):
             progress, retry_list = await self.record.load()
         changes = filter(self._sender.is_wanted, retry_list)
         self._progress = progress
@@ -251,31 +259,31 @@ class DeliveryWorker:
         self._scheduler.wake(self)
         return progress.position
 
-    async def _read(self, position: str) -> str:
+    async def _read_page(self, position: str) -> str:
         """Add the next feed page to the backlog, and return the following position."""
         context = self._context
         delivery = self.delivery
         backlog = self._backlog
-        while backlog.blocking_checkpoint >= context.share:
+        while backlog.blocking_checkpoint >= context.page_size:
             self._unread_ms = self._unread_ms or self._wall_ms()
             self._has_capacity = Deferred()
             await self._has_capacity
         page = await context.feed.read(
             self.record.bucket,
             position,
-            wait_s=min(WAIT_S, context.keep_s / 8) if self._unread_ms is None else 0.0,
-            limit=context.share,
+            wait_s=min(LONG_POLL_S, context.keep_s / 8) if self._unread_ms is None else 0.0,
+            limit=context.page_size,
             prefix=delivery.prefix,
             with_minor=delivery.with_minor,
         )
         self._unread_ms = page.since_ms if page.has_more else None
-        self._unreadable = (0, "")
+        self._feed_failure = (0, "")
         is_wanted = self._sender.is_wanted
         oldest_ms = self._progress.skips_before_ms
         changes = [
             change for change in page.changes if change.time_ms >= oldest_ms and is_wanted(change)
         ]
-        backlog.add(changes, page.next, page.since_ms)
+        backlog.add_page(changes, page.next, page.since_ms)
         if not page.has_more:
             self._progress.skips_before_ms = 0
         # A stored position must not expire, even if the bucket never changes.
@@ -298,7 +306,7 @@ class DeliveryWorker:
         log.warn(
             "The {kind} {target} lags behind bucket {bucket!r} by more than events.keep_seconds. "
             "It will receive the changed files, but may miss deletes.",
-            **name_delivery(self.record.bucket, self.delivery),
+            **identify_delivery(self.record.bucket, self.delivery),
         )
         self._schedule_save()
         return EVERYTHING
@@ -310,30 +318,34 @@ class DeliveryWorker:
         if self._is_stopped:
             return False
         now = self._clock.seconds()
-        changes = self._backlog.take(now, self._sender.batch_max, self._sender.alone_above)
+        changes = self._backlog.take_batch(
+            now, self._sender.batch_max, self._sender.batched_bytes_max
+        )
         if changes:
             attempt = Deferred.fromCoroutine(self._sender.send(changes))
             self._work[attempt] = None
-            attempt.addBoth(self._sent, attempt, changes)
-        elif (due_at := self._backlog.due) < inf:
-            if self._pause is not None and self._pause.active():
-                self._pause.cancel()
-            self._pause = self._clock.callLater(due_at - now, self._scheduler.wake, self)
+            attempt.addBoth(self._on_attempt_finished, attempt, changes)
+        elif (due_at := self._backlog.due_at) < inf:
+            if self._retry_timer is not None and self._retry_timer.active():
+                self._retry_timer.cancel()
+            self._retry_timer = self._clock.callLater(due_at - now, self._scheduler.wake, self)
         return bool(changes)
 
-    def _sent(self, result: object, attempt: Deferred[None], changes: list[Change]) -> None:
+    def _on_attempt_finished(
+        self, result: object, attempt: Deferred[None], changes: list[Change]
+    ) -> None:
         del self._work[attempt]
         if not isinstance(result, Failure):
             self._backlog.succeed(changes)
             self._count_sent(len(changes))
         elif isinstance(result.value, FilesFailed):
-            self._refuse(changes, result.value)
+            self._record_refusal(changes, result.value)
         elif not self._is_stopped:
-            self._fail(changes, result.value)
+            self._record_failure(changes, result.value)
         self._scheduler.end_attempt(self)
         if (
             self._has_capacity is not None
-            and self._backlog.blocking_checkpoint < self._context.share
+            and self._backlog.blocking_checkpoint < self._context.page_size
         ):
             waiter, self._has_capacity = self._has_capacity, None
             if not waiter.called:
@@ -341,7 +353,7 @@ class DeliveryWorker:
 
     def _count_sent(self, count: int) -> None:
         progress = self._progress
-        self._lost = (0, "")
+        self._probe_failure = (0, "")
         self._scheduler.sent += count
         progress.sent += count
         progress.last_success_ms = self._wall_ms()
@@ -354,73 +366,78 @@ class DeliveryWorker:
         self._progress.last_error = reason
         self._progress.last_error_ms = self._wall_ms()
 
-    def _refuse(self, changes: list[Change], error: FilesFailed) -> None:
+    def _record_refusal(self, changes: list[Change], error: FilesFailed) -> None:
         progress = self._progress
         backlog = self._backlog
-        reason = self._explain(error)
+        reason = self._explain_error(error)
         sizes = {key: failure.refused_bytes for key, failure in error.files.items()}
-        old_state = (backlog.blocking_checkpoint, backlog.unrefused, progress.last_error)
+        old_state = (backlog.blocking_checkpoint, backlog.unrefused_count, progress.last_error)
         if len(sizes) < len(changes):
             self._count_sent(len(changes) - len(sizes))
         if backlog.refuse(changes, sizes, self._clock.seconds(), self._retry_capacity()):
             progress.has_more_refused = self._has_dropped = True
         self._count_failure(reason)
         since_ms = progress.failing_since_ms or progress.last_error_ms
-        progress.failing_since_ms = since_ms if backlog.unrefused else 0
-        if old_state != (backlog.blocking_checkpoint, backlog.unrefused, reason):
+        progress.failing_since_ms = since_ms if backlog.unrefused_count else 0
+        if old_state != (backlog.blocking_checkpoint, backlog.unrefused_count, reason):
             self._schedule_save()
 
     def _retry_capacity(self) -> int:
-        return self._context.share * (1 if self._auditor is None else RETRY_LIST_PAGES)
+        return self._context.page_size * (1 if self._auditor is None else RETRY_LIST_PAGES)
 
-    def _fail(self, changes: list[Change], error: BaseException | None) -> None:
+    def _record_failure(self, changes: list[Change], error: BaseException | None) -> None:
         progress = self._progress
         backlog = self._backlog
-        reason = self._explain(error)
+        reason = self._explain_error(error)
         is_down = isinstance(error, DeliveryFailed) and error.is_down
         old_state = (backlog.blocking_checkpoint, progress.failing_since_ms, progress.last_error)
         now = self._clock.seconds()
         capacity = self._retry_capacity()
         self._count_failure(reason)
-        if backlog.fail(changes, now, is_down=is_down, room=capacity) or is_down:
+        if backlog.fail(changes, now, is_down=is_down, capacity=capacity) or is_down:
             progress.failing_since_ms = progress.failing_since_ms or progress.last_error_ms
         if old_state != (backlog.blocking_checkpoint, progress.failing_since_ms, reason):
             self._schedule_save()
 
-    async def _check(self) -> None:
+    async def _run_probes(self) -> None:
         """Probe the target while idle, so that an outage is noticed without traffic."""
         while not self._is_stopped:
             try:
                 if not self._backlog:
-                    async with self._holding(self._scheduler.checks):
-                        await self._sender.check()
-                self._lost = (0, "")
+                    async with self._hold_slot(self._scheduler.probe_slots):
+                        await self._sender.probe_target()
+                self._probe_failure = (0, "")
             except Exception as error:
                 if self._is_stopped:
                     return
-                self._lost = (self._lost[0] or self._wall_ms(), self._explain(error))
-            await deferLater(self._clock, CHECK_AGAIN_S if self._lost[0] else CHECK_S)
+                self._probe_failure = (
+                    self._probe_failure[0] or self._wall_ms(),
+                    self._explain_error(error),
+                )
+            await deferLater(
+                self._clock, RECHECK_INTERVAL_S if self._probe_failure[0] else CHECK_INTERVAL_S
+            )
 
-    async def _audit(self, sender: AuditingSender) -> None:
+    async def _run_audit(self, sender: AuditingSender) -> None:
         """Run audit steps whenever they are due and the worker has caught up."""
         while not self._is_stopped:
             backlog = self._backlog
             has_caught_up = bool(backlog.position) and self._unread_ms is None
             if self._progress.has_more_refused and len(backlog) < self._retry_capacity() // 2:
-                sender.hurry()
+                sender.request_fast_round()
             is_due = self._clock.seconds() >= sender.audit_at
             pause_s = AUDIT_DUE_POLL_S if is_due else AUDIT_POLL_S
-            if is_due and has_caught_up and backlog.unrefused < self._context.share // 2:
+            if is_due and has_caught_up and backlog.unrefused_count < self._context.page_size // 2:
                 try:
                     reason = await self._audit_step(sender)
                     pause_s = 0.0
                 except Exception as error:
                     if self._is_stopped:
                         return
-                    reason = self._explain(error)
+                    reason = self._explain_error(error)
                     pause_s = PAUSE_MAX_S
-                since_ms = self._unaudited[0] or self._wall_ms()
-                self._unaudited = (since_ms if reason else 0, reason)
+                since_ms = self._audit_failure[0] or self._wall_ms()
+                self._audit_failure = (since_ms if reason else 0, reason)
             await deferLater(self._clock, pause_s)
 
     async def _audit_step(self, sender: AuditingSender) -> str:
@@ -428,9 +445,9 @@ class DeliveryWorker:
         backlog = self._backlog
         progress = self._progress
         is_full = len(backlog) >= self._retry_capacity()
-        async with self._holding(self._scheduler.checks):
+        async with self._hold_slot(self._scheduler.probe_slots):
             step_result = await sender.audit(lambda key: is_full or key in backlog)
-        backlog.add_missed(step_result.missed)
+        backlog.add_missed(step_result.missed_changes)
         self._has_dropped |= is_full
         if step_result.ends_round:
             if progress.has_more_refused and not self._has_dropped:
@@ -438,10 +455,10 @@ class DeliveryWorker:
                 self._schedule_save()
             self._has_dropped = False
         self._scheduler.wake(self)
-        return step_result.trouble
+        return step_result.warning
 
     @asynccontextmanager
-    async def _holding(self, semaphore: Semaphore) -> AsyncIterator[None]:
+    async def _hold_slot(self, semaphore: Semaphore) -> AsyncIterator[None]:
         await semaphore.acquire()
         try:
             # Yield to the reactor, or a long series of immediate failures would block it.
@@ -454,12 +471,12 @@ class DeliveryWorker:
             raise
         semaphore.release()
 
-    def _explain(self, error: BaseException | None) -> str:
+    def _explain_error(self, error: BaseException | None) -> str:
         """Return a user-facing message for an error, and log it if it is unexpected."""
         if isinstance(error, DynamoError):
             return str(error)[:500]
         reason = "This node had an unexpected error. Its log has the details."
-        failures = (self._unreadable, self._lost, self._unaudited)
+        failures = (self._feed_failure, self._probe_failure, self._audit_failure)
         if reason not in self._progress.last_error + "".join(message for _, message in failures):
             log.failure("A delivery failed and will be retried", failure=Failure(error))
         return reason
@@ -470,18 +487,18 @@ class DeliveryWorker:
         self._is_changed = True
         if not self._is_saving and not self._is_stopped:
             self._is_saving = True
-            self._work.begin(self._save_soon())
+            self._work.spawn(self._save_soon())
 
     async def _save_soon(self) -> None:
         try:
             while self._is_changed and not self._is_stopped:
                 retry_count = len(self._backlog) - self._backlog.blocking_checkpoint
-                await deferLater(self._clock, SAVE_S * (1 + retry_count // 100))
-                await self.save()
+                await deferLater(self._clock, SAVE_INTERVAL_S * (1 + retry_count // 100))
+                await self.save_checkpoint()
         finally:
             self._is_saving = False
 
 
-def name_delivery(bucket: str, delivery: Delivery) -> dict[str, Any]:
+def identify_delivery(bucket: str, delivery: Delivery) -> dict[str, Any]:
     fields = ("kind", "target", "title", "id")
     return {"bucket": bucket, **{name: getattr(delivery, name) for name in fields}}

@@ -5,23 +5,23 @@ from __future__ import annotations
 import attrs
 import msgspec
 
-from dynamo.errors import Refused
+from dynamo.errors import OperationRefused
 from dynamo.features.disks.salvage import DiskSalvage, SalvageProgress, SalvageRequest
 from dynamo.features.disks.service import DiskChange, DiskPlan, DiskService
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Returned, describe
+from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.rest.json_body import read_json
 
-UNHEARD_S = 60.0
+CLIENT_TIMEOUT_S = 60.0
 """Seconds after which a salvage is aborted if its client stops reading."""
 
-_LINES = "application/x-ndjson"
+_NDJSON = "application/x-ndjson"
 # A client that does not split the lines gets text.
-_PROGRESS = Returned({_LINES: SalvageProgress | str}, "Progress lines. The last is done.")
-_REFUSED = Refused(
+_PROGRESS = ResponseSpec({_NDJSON: SalvageProgress | str}, "Progress lines. The last is done.")
+_REFUSED = OperationRefused(
     "bad_folder", "The directory is not usable as a disk. Other error codes are possible."
 )
 
@@ -39,32 +39,32 @@ class DisksApi:
     @describe(
         "Node",
         body=DiskChange,
-        answers={200: Returned(DiskPlan, "A dry run."), 202: DiskPlan},
+        responses={200: ResponseSpec(DiskPlan, "A dry run."), 202: DiskPlan},
         errors=(_REFUSED,),
     )
-    async def change_disks(self, request: Request) -> Answer:
+    async def change_disks(self, request: Request) -> HttpResponse:
         """Add, replace or remove a disk of this node. `/v1/cluster` shows the progress."""
         change = await read_json(request, DiskChange)
-        require_client(request.has_client_left)
+        require_client(request.check_client_left)
         plan = await self.service.change(change)
         if not (change.dry_run or plan.restarts):
             await self.service.wait_until_published()
-        return json_answer(plan, 200 if change.dry_run else 202)
+        return json_response(plan, 200 if change.dry_run else 202)
 
     @app.route("/v1/disks/salvage", methods=["POST"])
     @describe(
         "Node",
         body=SalvageRequest,
-        answers={200: _PROGRESS},
+        responses={200: _PROGRESS},
         errors=(_REFUSED,),
     )
     async def salvage_disk(self, request: Request) -> None:
         """Repair damaged files from a removed disk or data directory."""
 
         async def report(progress: SalvageProgress) -> None:
-            require_client(request.has_client_left)
+            require_client(request.check_client_left)
             if not request.startedWriting:
-                request.begin_endless(200, [(b"Content-Type", _LINES.encode())], UNHEARD_S)
+                request.begin_endless(200, [(b"Content-Type", _NDJSON.encode())], CLIENT_TIMEOUT_S)
             await request.send(msgspec.json.encode(progress) + b"\n")
 
         await self.salvage.run(await read_json(request, SalvageRequest), report)

@@ -10,17 +10,17 @@ from typing import Any
 import click
 
 from dynamo.client.completion import complete_member
-from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.option_types import SIZE
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import print_text
 from dynamo.features.disks.salvage_client import run_salvage
 from dynamo.features.disks.status_table import Json, list_disks, print_disks
-from dynamo.text.phrases import names, printable, size
+from dynamo.text.phrases import printable, render_names, render_size
 
 # The timeout and interval of polling for a change to appear. The node may restart meanwhile.
-SHOWN_S = 120.0
+VISIBLE_TIMEOUT_S = 120.0
 POLL_S = 0.2
 
 _node = click.argument("name", metavar="NODE", shell_complete=complete_member)
@@ -52,15 +52,15 @@ def command() -> None:
 @with_cluster
 def list_all(session: Session) -> None:
     """List all disks with their state, capacity and free space."""
-    response = session.client().cluster()
+    response = session.client().fetch_cluster()
     if session.as_json:
-        session.print_answer(response)
+        session.print_response(response)
         return
     members = response.json()["members"]
     print_disks(list_disks(members))
     if diskless_nodes := [member["name"] for member in members if not member.get("disks")]:
         print_text(
-            f"No disks are listed for {names(diskless_nodes)}. "
+            f"No disks are listed for {render_names(diskless_nodes)}. "
             "`dynamo status` shows their capacity."
         )
 
@@ -78,7 +78,7 @@ def add(session: Session, name: str, folder: str, yes: bool, **options: Any) -> 
 
     For an existing disk, this measures its size again and cancels a pending removal.
     """
-    _change(session, {"node": name, "add": folder, **options}, yes)
+    _apply_change(session, {"node": name, "add": folder, **options}, yes)
 
 
 @command.command("replace")
@@ -98,7 +98,7 @@ def replace(
 
     Omit NEW if the new disk is mounted at the same path.
     """
-    _change(session, {"node": name, "remove": old, "add": new or old, **options}, yes)
+    _apply_change(session, {"node": name, "remove": old, "add": new or old, **options}, yes)
 
 
 @command.command("remove")
@@ -111,7 +111,7 @@ def replace(
 @with_cluster
 def remove(session: Session, name: str, folder: str, yes: bool, **options: Any) -> None:
     """Remove a disk. A working disk is drained and then emptied."""
-    _change(session, {"node": name, "remove": folder, **options}, yes)
+    _apply_change(session, {"node": name, "remove": folder, **options}, yes)
 
 
 @command.command("salvage")
@@ -128,33 +128,35 @@ def salvage(session: Session, name: str, folder: str) -> None:
     run_salvage(session, _client_of(session, name), name, folder)
 
 
-def _change(session: Session, change: Json, yes: bool) -> None:
+def _apply_change(session: Session, change: Json, yes: bool) -> None:
     """Show the plan for a disk change, ask for confirmation if it is disruptive, and apply it."""
     client = _client_of(session, change["node"])
-    response = _send(client, {**change, "dry_run": True})
+    response = _send_change(client, {**change, "dry_run": True})
     plan = response.json()
     click.echo("\n".join(map(printable, describe_plan(change, plan))), err=True)
     if change["dry_run"]:
-        session.print_or_say(response, "Nothing was changed.")
+        session.report_result(response, "Nothing was changed.")
         return
     if plan["removed"] or plan["restarts"] or _is_shrinking(plan):
         confirm("Continue?", yes)
     message = "The change has begun. `dynamo wait` ends when the data has moved."
     if plan["removed"] and not plan["is_lost"]:
         message += " Keep the old disk mounted until it disappears from `dynamo disk list`."
-    response = _send(client, change)
-    _wait_until_shown(session, change["node"], response.json())
-    session.print_or_say(response, message)
+    response = _send_change(client, change)
+    _wait_until_visible(session, change["node"], response.json())
+    session.report_result(response, message)
 
 
-def _wait_until_shown(session: Session, node: str, plan: Json) -> None:
+def _wait_until_visible(session: Session, node: str, plan: Json) -> None:
     """Return when the cluster's status shows a change, so that `dynamo wait` cannot miss it."""
     client = session.client()
-    deadline = session.timing.now() + SHOWN_S
+    deadline = session.timing.now() + VISIBLE_TIMEOUT_S
     while session.timing.now() < deadline:
         with suppress(Failure):
             members = [
-                member for member in client.cluster().json()["members"] if member["name"] == node
+                member
+                for member in client.fetch_cluster().json()["members"]
+                if member["name"] == node
             ]
             remaining_disks = {
                 disk["name"] for _, disk in list_disks(members) if disk["state"] != "leaving"
@@ -173,25 +175,27 @@ def _wait_until_shown(session: Session, node: str, plan: Json) -> None:
 
 
 def _client_of(session: Session, name: str) -> NodeClient:
-    members = {member["name"]: member for member in session.client().cluster().json()["members"]}
+    members = {
+        member["name"]: member for member in session.client().fetch_cluster().json()["members"]
+    }
     if name not in members:
-        member_names = names(list(members))
+        member_names = render_names(list(members))
         raise Failure(
-            f"There is no node {printable(name)}. The members are {member_names}.", NOT_THERE
+            f"There is no node {printable(name)}. The members are {member_names}.", EXIT_NOT_FOUND
         )
     if members[name]["liveness"] in ("dead", "left"):
         raise Failure(f"{printable(name)} is down. Start it first; it can run with failed disks.")
     return session.client_of(members[name]["api"])
 
 
-def _send(client: NodeClient, change: Json) -> NodeAnswer:
-    response = client.ask(
+def _send_change(client: NodeClient, change: Json) -> NodeAnswer:
+    response = client.request(
         "POST", "/v1/disks", body=change, repeat=change["dry_run"], accept=(404, 409)
     )
     if response.status == 404:
         raise Failure(f"{printable(change['node'])} runs a release without disks. Upgrade it.")
     if response.status == 409:
-        failure = client.failure(response)
+        failure = client.make_failure(response)
         message = re.sub(r'send \{"(\w+)": true\}', _as_option, failure.message)
         raise failure if message == failure.message else Failure(message, failure.exit_code)
     return response
@@ -212,26 +216,32 @@ def describe_plan(change: Json, plan: Json) -> Iterator[str]:
     if plan.get("cancels_removal"):
         yield f"This cancels the removal of {change['add']}."
     if plan["added"]:
-        yield f"{change['add']} is weighted by its size of {size(plan['size'])}."
+        yield f"{change['add']} is weighted by its size of {render_size(plan['size'])}."
     if plan["is_lost"]:
         consequence = plan["loss"] or "Its data is rebuilt from other nodes."
         yield f"The old disk {change['remove']} is removed without draining. {consequence}"
     elif plan["removed"]:
         yield f"{change['remove']} hands over its data."
     if plan["moved"]:
-        yield f"About {size(plan['moved'])} will move."
+        yield f"About {render_size(plan['moved'])} will move."
     old_capacity = plan["room_before"]
     new_capacity = plan["room_after"]
-    used_size = size(plan["used"])
+    used_size = render_size(plan["used"])
     if _is_shrinking(plan):
         yield (
-            f"Usable capacity shrinks from {size(old_capacity)} to {size(new_capacity)}. "
-            f"Files use {used_size}."
+            f"Usable capacity shrinks from {render_size(old_capacity)} to "
+            f"{render_size(new_capacity)}. Files use {used_size}."
         )
     elif None not in (old_capacity, new_capacity) and new_capacity > 1.01 * old_capacity:
-        yield f"Usable capacity grows from {size(old_capacity)} to {size(new_capacity)}."
+        yield (
+            f"Usable capacity grows from {render_size(old_capacity)} to "
+            f"{render_size(new_capacity)}."
+        )
     elif new_capacity is not None:
-        yield f"Usable capacity stays at {size(new_capacity)}. {plan['limited_by']} is the limit."
+        yield (
+            f"Usable capacity stays at {render_size(new_capacity)}. {plan['limited_by']} is "
+            "the limit."
+        )
     if plan["restarts"]:
         yield (
             f"{change['node']} restarts once for this change. Its clients must use another "

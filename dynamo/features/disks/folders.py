@@ -44,7 +44,7 @@ class DiskFolders(Protocol):
     ) -> DiskList: ...
 
 
-def look_at(folder: str, *, is_suspect: bool = False) -> DiskProbe:
+def probe_folder(folder: str, *, is_suspect: bool = False) -> DiskProbe:
     """Probe a directory's label, contents and free space. Blocks forever if the disk hangs."""
     if is_suspect:  # The page cache may hold a misread.
         drop_cache(os.path.join(folder, LABEL))
@@ -75,7 +75,9 @@ def probe_in_thread(
 ) -> None:
     """Probe a directory in a daemon thread, and pass the result to `on_result`."""
     threading.Thread(
-        target=lambda: on_result(look_at(folder, is_suspect=is_suspect)), name="disk", daemon=True
+        target=lambda: on_result(probe_folder(folder, is_suspect=is_suspect)),
+        name="disk",
+        daemon=True,
     ).start()
 
 
@@ -97,7 +99,7 @@ def _find_unmounted(folder: Path) -> str:
 
 
 def write_label(folder: str, label: Label) -> None:
-    _replace(Path(folder) / LABEL, label)
+    _write_json(Path(folder) / LABEL, label)
 
 
 def delete_label(folder: str) -> None:
@@ -106,7 +108,7 @@ def delete_label(folder: str) -> None:
 
 def require_label(folder: Path, disk_id: str) -> None:
     """Raise `DynamoError` unless the disk is mounted, to keep data off an empty mount point."""
-    label = look_at(str(folder)).label
+    label = probe_folder(str(folder)).label
     if label is None or label.id != disk_id:
         raise DynamoError(f"{folder} does not contain the expected disk. Mount it.")
 
@@ -129,12 +131,12 @@ def update_list(data_dir: Path, change: Callable[[DiskList | None], DiskList]) -
             fcntl.flock(fd, fcntl.LOCK_EX)
         old_list = read_list(data_dir)
         if (new_list := change(old_list)) != old_list:
-            _replace(data_dir / LIST, new_list)
+            _write_json(data_dir / LIST, new_list)
         return new_list
     finally:
         os.close(fd)
 
 
-def _replace(file: Path, content: msgspec.Struct) -> None:
+def _write_json(file: Path, content: msgspec.Struct) -> None:
     text = msgspec.json.format(msgspec.json.encode(content)) + b"\n"
     replace_file(file, text, owner_of=file.parent)

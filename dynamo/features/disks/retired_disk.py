@@ -16,19 +16,19 @@ import attrs
 
 from dynamo.config.member_settings import member_directory
 from dynamo.errors import Corrupt, MissingChunks, StorageFault
-from dynamo.features.multicore.directories import KEPT
+from dynamo.features.multicore.directories import PRESERVED_PREFIX
 from dynamo.kernel.hosts import PROCESSES_MAX
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.model.record import Version
-from dynamo.kernel.storage.disk.chunk_files import content_of
-from dynamo.kernel.storage.disk.chunks import verify
+from dynamo.kernel.storage.disk.chunk_files import decode_content
+from dynamo.kernel.storage.disk.chunks import verify_digest
 from dynamo.kernel.storage.disk.files import read_device
-from dynamo.kernel.storage.disk.lmdb_file import Gap, LmdbFile
+from dynamo.kernel.storage.disk.lmdb_file import LmdbFile, UnreadableRange
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
 from dynamo.kernel.storage.disk.quarantine import QUARANTINE, UNCLAIMED
 from dynamo.kernel.storage.records import record_rows
 from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
-from dynamo.kernel.storage.records.row_keys import BASE_BYTES, Ranges
+from dynamo.kernel.storage.records.row_keys import BASE_BYTES, NestedRanges
 from dynamo.kernel.storage.records.set_aside import ASIDE, FILE_ROW
 from dynamo.kernel.storage.row_codec import FRAGMENT
 from dynamo.kernel.storage.salvage.inspection import read_catalog
@@ -70,7 +70,7 @@ class RetiredDisk:
             path = self.folder / "chunks" / name / digest.hex()
             with suppress(FileNotFoundError):
                 stored_bytes = read_device(str(path), stop=CHUNK_BYTES_MAX)
-                return verify(digest, content_of(digest, stored_bytes))
+                return verify_digest(digest, decode_content(digest, stored_bytes))
         raise MissingChunks((digest,))
 
     def list_files(self) -> Generator[StoredFile | None, None, None]:
@@ -79,17 +79,21 @@ class RetiredDisk:
         Raises `OSError`, and at the end `StorageFault` if a part of the store was unreadable.
         """
         path = self.folder / "store" / DATA_FILE
-        gaps = list[Gap]()
+        gaps = list[UnreadableRange]()
         with closing(LmdbFile(str(path))) as file:
-            trees = next(filter(None, (read_catalog(file, head, gaps) for head in file.heads)), {})
+            trees = next(
+                filter(None, (read_catalog(file, head, gaps) for head in file.meta_pages)), {}
+            )
             if FRAGMENTS in trees:
-                yield from (_fragment_in(*row) for row in file.rows(trees[FRAGMENTS], gaps))
+                yield from (
+                    _decode_fragment_row(*row) for row in file.read_rows(trees[FRAGMENTS], gaps)
+                )
             if ASIDE in trees:
-                yield from (_set_aside_in(*row) for row in file.rows(trees[ASIDE], gaps))
+                yield from (_decode_aside_row(*row) for row in file.read_rows(trees[ASIDE], gaps))
             for table in filter(trees.__contains__, record_rows.TABLES):
                 yield from _list_records(path, table, trees[table], gaps)
             if gaps or not trees:
-                yield from (_fragment_in(*row) for row in file.read_orphaned_rows())
+                yield from (_decode_fragment_row(*row) for row in file.read_orphaned_rows())
                 raise StorageFault(f"{path} is damaged, so some fragments may have been missed.")
 
 
@@ -98,12 +102,14 @@ def find_retired(folder: Path) -> list[RetiredDisk]:
     os.listdir(folder)  # Raises a specific error if the directory is unreadable.
     members = [folder, *(member_directory(folder, index) for index in range(1, PROCESSES_MAX))]
     candidates = [
-        path for member in members for path in (member, *list_matching(member, f"{KEPT}-*"))
+        path
+        for member in members
+        for path in (member, *list_matching(member, f"{PRESERVED_PREFIX}-*"))
     ]
     return [RetiredDisk(path) for path in candidates if is_dir(path / "chunks")]
 
 
-def _fragment_in(row: bytes, data: bytes) -> StoredFile | None:
+def _decode_fragment_row(row: bytes, data: bytes) -> StoredFile | None:
     try:
         fragment = FRAGMENT.decode(row, data)
     except Corrupt:
@@ -111,25 +117,25 @@ def _fragment_in(row: bytes, data: bytes) -> StoredFile | None:
     return StoredFile(row[:BASE_BYTES], fragment.key, [fragment])
 
 
-def _set_aside_in(row: bytes, data: bytes) -> StoredFile | None:
+def _decode_aside_row(row: bytes, data: bytes) -> StoredFile | None:
     file = FILE_ROW.decode_intact(row, data)
     return None if file is None else StoredFile(file.bucket_id, file.key, [], (file.version,))
 
 
 def _list_records(
-    path: Path, table: str, tree: bytes, gaps: list[Gap]
+    path: Path, table: str, tree: bytes, gaps: list[UnreadableRange]
 ) -> Iterator[StoredFile | None]:
     """Yield a table's files. A first pass collects the rows with the prefixes of long keys."""
-    ranges = Ranges()
+    ranges = NestedRanges()
     with closing(LmdbFile(str(path))) as file:
-        for row, data in file.rows(tree, gaps):
+        for row, data in file.read_rows(tree, gaps):
             if not data:
                 ranges.add(row)
             yield None
     with closing(LmdbFile(str(path))) as file:
-        for row, data in file.rows(tree, gaps):
-            record = record_rows.decode(table, row, data).record
-            bucket_id, key_prefix = ranges.origin(row[:BASE_BYTES])
+        for row, data in file.read_rows(tree, gaps):
+            record = record_rows.decode_stored(table, row, data).record
+            bucket_id, key_prefix = ranges.resolve_base(row[:BASE_BYTES])
             key = key_prefix + row[BASE_BYTES:]
             copies = [Fragment(key, chunks, 1, 0) for chunks in record.chunk_lists()]
             yield (

@@ -11,7 +11,7 @@ import click
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient, read_all
 from dynamo.client.session import Session
-from dynamo.client.terminal import Bar
+from dynamo.client.terminal import ProgressBar
 from dynamo.text.phrases import format_count, printable
 
 if TYPE_CHECKING:
@@ -26,11 +26,13 @@ def run_salvage(session: Session, client: NodeClient, node: str, folder: str) ->
     def read_progress(response: StreamedResponse) -> NodeAnswer | None:
         if response.status != 200:
             return read_all(response)
-        with Bar(session.timing) as bar, suppress(OSError, ValueError):
+        with ProgressBar(session.timing) as bar, suppress(OSError, ValueError):
             for line in response.lines():
                 progress.update(json.loads(line))
-                unlisted_files.update((_name(file), file) for file in progress["unlisted_files"])
-                bar.show(_describe(progress))
+                unlisted_files.update(
+                    (_format_file(file), file) for file in progress["unlisted_files"]
+                )
+                bar.show(_describe_progress(progress))
         return None
 
     body = json.dumps({"node": node, "folder": folder}).encode()
@@ -41,7 +43,7 @@ def run_salvage(session: Session, client: NodeClient, node: str, folder: str) ->
     if refusal is not None:
         if refusal.status == 404:
             raise Failure(f"{printable(node)} runs a release that cannot salvage. Upgrade it.")
-        raise client.failure(refusal)
+        raise client.make_failure(refusal)
     if not progress.get("is_done"):
         raise Failure("The salvage was interrupted. Run the command again to finish it.")
     if session.as_json:
@@ -49,7 +51,7 @@ def run_salvage(session: Session, client: NodeClient, node: str, folder: str) ->
     else:
         for name in unlisted_files:
             click.echo(f"Not salvaged: {printable(name)}")
-        click.echo(_describe(progress))
+        click.echo(_describe_progress(progress))
     for reason in progress["errors"]:
         click.echo(printable(reason), err=True)
     if progress["errors"]:
@@ -64,12 +66,12 @@ def run_salvage(session: Session, client: NodeClient, node: str, folder: str) ->
     click.echo("Keep the disk until `dynamo scrub` finds no damaged file.", err=True)
 
 
-def _name(file: dict[str, str]) -> str:
+def _format_file(file: dict[str, str]) -> str:
     path = f"{file['bucket']}/{file['key']}"
     return path if file["version"] in ("", "null") else f"{path} (version {file['version']})"
 
 
-def _describe(progress: dict[str, Any]) -> str:
+def _describe_progress(progress: dict[str, Any]) -> str:
     examined, chunks = (format_count(progress[name], "chunk") for name in ("examined", "chunks"))
     fragments = format_count(progress["fragments"], "fragment")
     return f"Examined {examined}. Salvaged {chunks} and {fragments}."

@@ -20,38 +20,38 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from dynamo.config.restart_request import request_restart
-from dynamo.errors import BadRequest, NotReady, Refused
+from dynamo.errors import BadRequest, NotReady, OperationRefused
 from dynamo.features.disks import folders as local_folders
 from dynamo.features.disks.folders import DiskFolders
 from dynamo.features.disks.rules import plan
 from dynamo.features.disks.rules.changes import (
     SIZE_MIN,
-    Use,
+    DiskUsage,
     check_new_folder,
     find_disk,
-    measure,
-    new_disk,
+    make_disk,
+    measure_disks,
 )
 from dynamo.features.disks.rules.disk_list import (
-    SILENT,
+    TIMED_OUT_PROBE,
     DiskList,
     DiskProbe,
     ListedDisk,
     follow_labels,
-    is_at,
+    has_label_of,
 )
-from dynamo.features.disks.start import ANSWER_S, list_processes, new_id
+from dynamo.features.disks.start import PROBE_TIMEOUT_S, list_processes, new_id
 from dynamo.features.erasure_coding.forecasts import Forecasts
 from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of, index_of, member_name
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.redundancy.rules.survey import Survey
-from dynamo.kernel.ring.layout.change_plan import HERE
+from dynamo.kernel.ring.layout.change_plan import LIVE_STATES
 from dynamo.kernel.ring.layout.host_disks import list_faulty, members_with_disks
-from dynamo.kernel.ring.layout.layout import on_host, with_member
+from dynamo.kernel.ring.layout.layout import on_host, with_host_members
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.kernel.storage.disk.files import remedy
+from dynamo.kernel.storage.disk.files import suggest_remedy
 from dynamo.kernel.wire.protocol import DISK_SIZES
 from dynamo.text.phrases import format_names, format_size
 
@@ -129,23 +129,23 @@ class DiskService:
     codes: Forecasts | None = None
     folders: DiskFolders = local_folders
 
-    _has_recalled: bool = False
+    _has_checked_list: bool = False
 
     def start(self) -> None:
         """Watch for a lost disk list: the ring has disks of this node, but the node lists none."""
-        if not self.kernel.env.disks.listed:
-            self.kernel.cluster.view.watch_ring(self._recall)
-            self._recall()
+        if not self.kernel.env.disks.entries:
+            self.kernel.cluster.view.watch_ring(self._recover_lost_list)
+            self._recover_lost_list()
 
-    def _recall(self) -> None:
+    def _recover_lost_list(self) -> None:
         """If the disk list was lost, restart with an empty one, so that missing disks are
         reported."""
         view = self.kernel.cluster.view
-        if not self._has_recalled and view.processes.has_disks(view.layout):
-            self._has_recalled = True
+        if not self._has_checked_list and view.processes.has_disks(view.layout):
+            self._has_checked_list = True
             with suppress(OSError):  # The self-check reports a disk that cannot be written.
                 if (
-                    not self.kernel.env.disks.listed
+                    not self.kernel.env.disks.entries
                     and self.folders.read_list(self.data_dir) is None
                 ):
                     self.folders.update_list(
@@ -154,10 +154,10 @@ class DiskService:
                     request_restart(self.data_dir)
 
     async def change(self, change: DiskChange) -> DiskPlan:
-        """Plan a change, and make it unless it is a dry run. Raise `Refused` or `BadRequest`."""
+        """Plan a change, and make it unless it is a dry run. Raise `OperationRefused` or `BadRequest`."""
         view = self.kernel.cluster.view
         in_thread = self.kernel.env.in_thread
-        self._check(change)
+        self._check_change(change)
         await view.refresh()
         forecast = (self.codes and await self.codes.forecast()) or CodedFilesForecast()
         load = await in_thread(partial(forecast.load, view.ring))
@@ -174,15 +174,18 @@ class DiskService:
             )
             loss = (
                 pending.check_loss(await self.kernel.redundancy.survey())
-                if pending.gives_up
+                if pending.abandons_disk
                 else ""
             )
             disk_plan = await in_thread(partial(pending.make_plan, loss))
             if not change.dry_run:
                 await in_thread(partial(pending.store, self.folders))
         except OSError as error:
-            reason = f"{error.filename} cannot be used ({error.strerror}); {remedy(error.errno)}."
-            raise Refused("bad_folder", reason) from None
+            reason = (
+                f"{error.filename} cannot be used ({error.strerror}); "
+                f"{suggest_remedy(error.errno)}."
+            )
+            raise OperationRefused("bad_folder", reason) from None
         return disk_plan
 
     async def wait_until_published(self) -> None:
@@ -195,12 +198,12 @@ class DiskService:
                 expected_disks = (
                     [disk.with_fault("") for disk in stored_list.disks] if stored_list else []
                 )
-                if [replace(disk, fault="") for disk in env.disks.listed] == expected_disks:
+                if [replace(disk, fault="") for disk in env.disks.entries] == expected_disks:
                     await view.refresh()
                     return
             await deferLater(env.reactor, POLL_S)
 
-    def _check(self, change: DiskChange) -> None:
+    def _check_change(self, change: DiskChange) -> None:
         view = self.kernel.cluster.view
         if not (change.add or change.remove):
             raise BadRequest("bad_body", "Specify a directory to add, a disk to remove, or both.")
@@ -219,27 +222,29 @@ class DiskService:
             )
             raise BadRequest("bad_body", reason)
         if change.node != (local_host := host_of(view.name)):
-            raise Refused(
+            raise OperationRefused(
                 "other_node", f"This is {local_host}. Send the request to {change.node} itself."
             )
         if sys.platform != "linux":
-            raise Refused("needs_linux", "A node with several disks needs Linux.")
+            raise OperationRefused("needs_linux", "A node with several disks needs Linux.")
         if not view.joined:
-            raise NotReady(view.why_not_joined())
+            raise NotReady(view.not_joined_reason())
         if not view.protocol.all_support(DISK_SIZES):
             older_members = format_names(view.protocol.members_before(DISK_SIZES))
-            raise Refused(
+            raise OperationRefused(
                 "older_members", f"Disks need this release on all nodes. Upgrade {older_members}."
             )
 
     async def _reject_duplicate(self, folder: str, probe: DiskProbe, disk_list: DiskList) -> None:
-        """Raise `Refused` if a directory duplicates the label of a disk mounted elsewhere."""
+        """Raise `OperationRefused` if a directory duplicates the label of a disk mounted elsewhere."""
         for disk in disk_list.disks:
-            if not is_at(disk, probe) or disk.folder == folder:
+            if not has_label_of(disk, probe) or disk.folder == folder:
                 continue
             original = await self._probe(disk.folder)
-            if original is SILENT or is_at(disk, original):  # A slow disk is still mounted.
-                raise Refused(
+            if original is TIMED_OUT_PROBE or has_label_of(
+                disk, original
+            ):  # A slow disk is still mounted.
+                raise OperationRefused(
                     "bad_folder",
                     f"{folder} is the disk {disk.folder} under another path, or a copy of it. To "
                     f"use it in its place, unmount {disk.folder} first.",
@@ -249,7 +254,7 @@ class DiskService:
         reactor = self.kernel.env.reactor
         probe = Deferred[DiskProbe]()
         self.folders.probe_in_thread(folder, partial(reactor.callFromThread, probe.callback))
-        return probe.addTimeout(ANSWER_S, reactor, lambda *_: SILENT)
+        return probe.addTimeout(PROBE_TIMEOUT_S, reactor, lambda *_: TIMED_OUT_PROBE)
 
 
 class _PendingChange:
@@ -267,43 +272,49 @@ class _PendingChange:
     ) -> None:
         view = kernel.cluster.view
         self._data_dir = data_dir
-        self._asked = change
-        self._stored = stored_list
-        self._seen = probes
+        self._change = change
+        self._stored_list = stored_list
+        self._probes = probes
         self._node = change.node
         self._layout = view.layout
         self._ring = view.ring
-        self._faults = {disk.index: disk.fault for disk in kernel.env.disks.listed}
-        self._up = {m.name: m for m in view.members() if m.liveness in HERE}
-        self._coded = forecast
+        self._faults = {disk.index: disk.fault for disk in kernel.env.disks.entries}
+        self._live_members = {m.name: m for m in view.members() if m.liveness in LIVE_STATES}
+        self._forecast = forecast
         self._load = load
-        self._uses = {name: self._use_of(m) for name, m in self._up.items() if m.disk is not None}
-        self._in_ring = [index_of(name) for name in view.layout.members_of(self._node)]
-        self._listed = self._list_processes() if stored_list is None else stored_list
-        self._unlabelled = (
-            [disk.index for disk in self._listed.disks] if stored_list is None else []
+        self._usages = {
+            name: self._estimate_usage(m)
+            for name, m in self._live_members.items()
+            if m.disk is not None
+        }
+        self._ring_indexes = [index_of(name) for name in view.layout.members_of(self._node)]
+        self._disk_list = self._list_processes() if stored_list is None else stored_list
+        self._unlabelled_indexes = (
+            [disk.index for disk in self._disk_list.disks] if stored_list is None else []
         )
-        self._old = None if change.remove is None else self._remove(change.remove)
-        self._new = None if change.add is None else self._add(change.add)
-        if not any(not self._faults.get(disk.index) for disk in self._listed.staying):
-            raise Refused(
+        self._old_disk = None if change.remove is None else self._remove_disk(change.remove)
+        self._new_disk = None if change.add is None else self._add_disk(change.add)
+        if not any(not self._faults.get(disk.index) for disk in self._disk_list.active_disks):
+            raise OperationRefused(
                 "last_disk",
                 f"{self._node} would have no working disk. Add one, or replace this one.",
             )
 
-    def _name(self, disk: ListedDisk) -> str:
+    def _member_name(self, disk: ListedDisk) -> str:
         return member_name(self._node, disk.index)
 
-    def _use_of(self, member: MemberStatus) -> Use:
+    def _estimate_usage(self, member: MemberStatus) -> DiskUsage:
         assert member.disk is not None
-        replicated_bytes = member.bytes - self._coded.coded_bytes(member.name)
-        return plan.estimate_use(
+        replicated_bytes = member.bytes - self._forecast.coded_bytes(member.name)
+        return plan.estimate_usage(
             member.name, member.disk, replicated_bytes, self._load[member.name]
         )
 
     def _measure(self, disk_list: DiskList, *file_systems: str) -> DiskList:
-        usages = {index_of(n): usage for n, usage in self._uses.items() if host_of(n) == self._node}
-        return measure(
+        usages = {
+            index_of(n): usage for n, usage in self._usages.items() if host_of(n) == self._node
+        }
+        return measure_disks(
             disk_list, usages, file_systems or {usage.file_system for usage in usages.values()}
         )
 
@@ -311,28 +322,33 @@ class _PendingChange:
         """Build a node's first disk list from its processes' directories."""
         names = set(self._layout.members_of(self._node))
         is_at_rest = all(self._layout.role(name) == "active" for name in names)
-        if not (names and is_at_rest and names <= self._uses.keys()):
-            raise Refused(
+        if not (names and is_at_rest and names <= self._usages.keys()):
+            raise OperationRefused(
                 "change_under_way",
                 f"All processes of {self._node} must be up and in the ring before its first change "
                 "of disks. `dynamo wait` ends when they are.",
             )
-        return self._measure(list_processes(self._data_dir, self._in_ring))
+        return self._measure(list_processes(self._data_dir, self._ring_indexes))
 
-    def _remove(self, name: str) -> ListedDisk:
-        old_disk = find_disk(self._listed, self._node, name)
-        is_dead = bool(self._faults.get(old_disk.index)) or self._name(old_disk) not in self._up
+    def _remove_disk(self, name: str) -> ListedDisk:
+        old_disk = find_disk(self._disk_list, self._node, name)
+        is_dead = (
+            bool(self._faults.get(old_disk.index))
+            or self._member_name(old_disk) not in self._live_members
+        )
         old_disk = replace(old_disk, state="lost" if is_dead and old_disk.index else "leaves")
-        self._listed = self._listed.put(old_disk)
+        self._disk_list = self._disk_list.put(old_disk)
         return old_disk
 
-    def _add(self, folder: str) -> ListedDisk:
-        probe = self._seen[folder]
-        old_disk = self._old
-        self._listed = disk_list = follow_labels(self._listed, self._node, {folder: probe})
-        existing = next((disk for disk in disk_list.disks if self._is_in(disk, folder)), None)
+    def _add_disk(self, folder: str) -> ListedDisk:
+        probe = self._probes[folder]
+        old_disk = self._old_disk
+        self._disk_list = disk_list = follow_labels(self._disk_list, self._node, {folder: probe})
+        existing = next(
+            (disk for disk in disk_list.disks if self._is_in_folder(disk, folder)), None
+        )
         if existing is not None and old_disk is not None:
-            raise Refused(
+            raise OperationRefused(
                 "bad_folder",
                 f"{folder} is a disk of {self._node} already. Mount the new disk, and name an "
                 "empty folder on it.",
@@ -343,65 +359,71 @@ class _PendingChange:
         if added_disk.index and not added_disk.id:
             added_disk = replace(added_disk, id=new_id())
         stored_bytes = (
-            self._uses[name].stored if (name := self._name(added_disk)) in self._uses else 0
+            self._usages[name].stored
+            if (name := self._member_name(added_disk)) in self._usages
+            else 0
         )
-        self._uses[name] = Use(probe.file_system, probe.free, stored_bytes)
-        if existing is not None and existing.size and name not in self._up:
+        self._usages[name] = DiskUsage(probe.file_system, probe.free, stored_bytes)
+        if existing is not None and existing.size and name not in self._live_members:
             disk_list = disk_list.put(
                 added_disk
             )  # Only its process could tell how much it has stored.
         else:
             disk_list = self._measure(disk_list.put(added_disk), probe.file_system)
         added_disk = find_disk(disk_list, self._node, name)
-        added_disk = replace(added_disk, size=self._asked.size or added_disk.size)
-        self._listed = disk_list.put(added_disk)
-        self._unlabelled.append(added_disk.index)
+        added_disk = replace(added_disk, size=self._change.size or added_disk.size)
+        self._disk_list = disk_list.put(added_disk)
+        self._unlabelled_indexes.append(added_disk.index)
         self._faults.pop(added_disk.index, None)
         return added_disk
 
-    def _is_in(self, disk: ListedDisk, folder: str) -> bool:
-        if disk.index and disk.index not in self._unlabelled:
-            return is_at(disk, self._seen[folder]) or self._seen[folder].member == self._name(disk)
+    def _is_in_folder(self, disk: ListedDisk, folder: str) -> bool:
+        if disk.index and disk.index not in self._unlabelled_indexes:
+            return has_label_of(disk, self._probes[folder]) or self._probes[
+                folder
+            ].member == self._member_name(disk)
         return disk.folder == folder
 
     def _make_disk(self, folder: str) -> ListedDisk:
-        probe = self._seen[folder]
+        probe = self._probes[folder]
         node = self._node
-        disk_list = self._listed
-        place = None if self._old is None else self._old.place
+        disk_list = self._disk_list
+        place = None if self._old_disk is None else self._old_disk.place
         if folder == str(self._data_dir):
-            return new_disk(disk_list, folder, "", (), place)
+            return make_disk(disk_list, folder, "", (), place)
         check_new_folder(folder, node, probe)
-        if any(disk.folder == folder for disk in disk_list.staying):
-            raise Refused(
+        if any(disk.folder == folder for disk in disk_list.active_disks):
+            raise OperationRefused(
                 "bad_folder",
                 f"The disk that was at {folder} is missing. Mount it. If it is "
                 f"permanently lost and this is a new one, run `dynamo disk replace {node} "
                 f"{folder}`.",
             )
         occupants = {
-            self._seen[path].file_system: "the system" for path in ("/", str(self._data_dir))
+            self._probes[path].file_system: "the system" for path in ("/", str(self._data_dir))
         }
         for disk in disk_list.disks:
-            if self._name(disk) in self._uses and disk.state != "lost":
-                occupants[self._uses[self._name(disk)].file_system] = disk.folder
-        if probe.file_system in occupants and not self._asked.force:
-            raise Refused(
+            if self._member_name(disk) in self._usages and disk.state != "lost":
+                occupants[self._usages[self._member_name(disk)].file_system] = disk.folder
+        if probe.file_system in occupants and not self._change.force:
+            raise OperationRefused(
                 "shared_file_system",
                 f"{folder} is on the same disk as {occupants[probe.file_system]}. "
                 'Mount its own disk. If they should share a file system, send {"force": true}.',
             )
-        return new_disk(disk_list, folder, new_id(), self._in_ring, place)
+        return make_disk(disk_list, folder, new_id(), self._ring_indexes, place)
 
     def make_plan(self, loss: str) -> DiskPlan:
-        """Estimate the change's effect. Raise `Refused` if the data would not fit, unless
+        """Estimate the change's effect. Raise `OperationRefused` if the data would not fit, unless
         forced."""
         ring = self._ring
         members = self._layout.next_members
-        old_disk = self._old
-        added_disk = self._new
+        old_disk = self._old_disk
+        added_disk = self._new_disk
         if not (host_members := on_host(members, self._node)):
-            raise Refused("change_under_way", f"{self._node} is not in the ring, or is leaving it.")
+            raise OperationRefused(
+                "change_under_way", f"{self._node} is not in the ring, or is leaving it."
+            )
         primary = RingMember(
             self._node,
             host_members[0].zone,
@@ -409,19 +431,19 @@ class _PendingChange:
             balances_fragments=self._layout.balances_fragments,
         )
         new_members = members_with_disks(
-            primary, self._listed.disks, host_members, lambda disk: True
+            primary, self._disk_list.disks, host_members, lambda disk: True
         )
         old_ring, new_ring = (
             ring if member_set == ring.members else Ring(member_set, ring.partitions, ring.copies)
-            for member_set in (members, with_member(members, *new_members))
+            for member_set in (members, with_host_members(members, *new_members))
         )
-        complete_members = self._find_complete()
-        forecast = self._coded
+        complete_members = self._find_complete_members()
+        forecast = self._forecast
         replicated_bytes = plan.estimate_files(ring, complete_members)
         used_bytes = replicated_bytes + forecast.size
         old_capacity, capacity = (
             plan.find_capacity(
-                candidate, self._uses, plan.find_shares(candidate, replicated_bytes, forecast)
+                candidate, self._usages, plan.find_shares(candidate, replicated_bytes, forecast)
             )
             for candidate in (old_ring, new_ring)
         )
@@ -432,20 +454,20 @@ class _PendingChange:
             capacity is not None
             and shrinks
             and capacity.size < used_bytes
-            and not self._asked.force
+            and not self._change.force
         ):
-            raise Refused(
+            raise OperationRefused(
                 "too_little_room",
                 f"The files take {format_size(used_bytes)}, and only "
                 f"{format_size(capacity.size)} would fit. "
                 f'Add a disk to {capacity.limited_by} first, or send {{"force": true}}.',
             )
         leaving_indexes = [
-            d.index for d in (self._stored or DiskList()).disks if d.state == "leaves"
+            d.index for d in (self._stored_list or DiskList()).disks if d.state == "leaves"
         ]
         return DiskPlan(
-            added=None if added_disk is None else self._name(added_disk),
-            removed=None if old_disk is None else self._name(old_disk),
+            added=None if added_disk is None else self._member_name(added_disk),
+            removed=None if old_disk is None else self._member_name(old_disk),
             size=None if added_disk is None else added_disk.size,
             used=used_bytes,
             room_before=None if old_capacity is None else old_capacity.size,
@@ -453,23 +475,23 @@ class _PendingChange:
             limited_by=None if capacity is None else capacity.limited_by,
             moved=plan.count_moves(old_ring, new_ring) * replicated_bytes // ring.partitions
             + forecast.plan_change(old_ring, new_ring, complete_members).bytes,
-            is_lost=self.gives_up,
+            is_lost=self.abandons_disk,
             loss=loss or None,
-            restarts=self._stored is None,
+            restarts=self._stored_list is None,
             cancels_removal=added_disk is not None and added_disk.index in leaving_indexes,
         )
 
     @property
-    def gives_up(self) -> bool:
+    def abandons_disk(self) -> bool:
         """True if the change removes a disk that cannot hand over its data."""
-        return self._old is not None and self._old.state == "lost"
+        return self._old_disk is not None and self._old_disk.state == "lost"
 
     def check_loss(self, survey: Survey) -> str:
-        """Return what may be lost with the dead disk. Raise `Refused` unless that is accepted."""
-        assert self._old is not None
-        loss = survey.describe_loss([self._name(self._old)], is_strict=True)
-        if loss and not self._asked.accept_loss:
-            raise Refused(
+        """Return what may be lost with the dead disk. Raise `OperationRefused` unless that is accepted."""
+        assert self._old_disk is not None
+        loss = survey.describe_loss([self._member_name(self._old_disk)], is_strict=True)
+        if loss and not self._change.accept_loss:
+            raise OperationRefused(
                 "last_copies",
                 f"The disk cannot hand over its data. {loss} Try to bring it back first. A copy of "
                 "its whole folder on another disk will do. Only if its files are permanently lost, "
@@ -477,26 +499,32 @@ class _PendingChange:
             )
         return loss
 
-    def _find_complete(self) -> dict[str, int]:
+    def _find_complete_members(self) -> dict[str, int]:
         """Return the replicated bytes of each member that is healthy and has all its data."""
-        faulty_members = list_faulty({name: member.disks for name, member in self._up.items()})
+        faulty_members = list_faulty(
+            {name: member.disks for name, member in self._live_members.items()}
+        )
         return {
             name: max(usage.stored - round(self._load[name]), 0)
-            for name, usage in self._uses.items()
-            if name in self._up and self._up[name].refill is None and name not in faulty_members
+            for name, usage in self._usages.items()
+            if name in self._live_members
+            and self._live_members[name].refill is None
+            and name not in faulty_members
         }
 
     def store(self, folders: DiskFolders) -> None:
         """Label the new disks, and store the list."""
 
         def replace_list(stored_list: DiskList | None) -> DiskList:
-            if stored_list != self._stored:
-                raise Refused("disks_changed", "The disks have changed meanwhile. Try again.")
-            return self._listed
+            if stored_list != self._stored_list:
+                raise OperationRefused(
+                    "disks_changed", "The disks have changed meanwhile. Try again."
+                )
+            return self._disk_list
 
-        for disk in self._listed.disks:
-            if disk.index and disk.index in self._unlabelled:
+        for disk in self._disk_list.disks:
+            if disk.index and disk.index in self._unlabelled_indexes:
                 folders.write_label(disk.folder, disk.label(self._node))
         folders.update_list(self._data_dir, replace_list)
-        if self._stored is None:
+        if self._stored_list is None:
             request_restart(self._data_dir)

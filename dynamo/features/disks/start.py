@@ -16,49 +16,56 @@ import attrs
 from dynamo.config import Config, ConfigError
 from dynamo.config.first_start import other_seeds
 from dynamo.config.member_settings import member_directory
-from dynamo.errors import Refused
+from dynamo.errors import OperationRefused
 from dynamo.features.disks import folders
-from dynamo.features.disks.rules.changes import Use, check_new_folder, measure, new_disk
+from dynamo.features.disks.rules.changes import (
+    DiskUsage,
+    check_new_folder,
+    make_disk,
+    measure_disks,
+)
 from dynamo.features.disks.rules.disk_list import (
-    SILENT,
+    TIMED_OUT_PROBE,
     DiskList,
     DiskProbe,
     ListedDisk,
     follow_labels,
-    recall_disks,
+    recover_disks,
 )
-from dynamo.features.multicore.directories import find_used
-from dynamo.kernel.storage.directory.opening import CONSENT
-from dynamo.kernel.storage.disk.files import make_private_directory, remedy
+from dynamo.features.multicore.directories import find_used_indexes
+from dynamo.kernel.storage.directory.opening import ACCEPT_LOSS_MARKER
+from dynamo.kernel.storage.disk.files import make_private_directory, suggest_remedy
 from dynamo.runtime.paths import exists, lexists
 
-ANSWER_S = 5.0
+PROBE_TIMEOUT_S = 5.0
 """The timeout for probing disks, in seconds."""
 
 
 @attrs.frozen
-class FoundDisks:
+class StartupDisks:
     """The disks with which a node starts."""
 
-    listed: DiskList | None
+    disk_list: DiskList | None
     """The node's disk list, or None if it stores everything in its data directory."""
 
-    seen: dict[str, DiskProbe]
+    probes: dict[str, DiskProbe]
 
     warnings: tuple[str, ...]
     """Warnings about unusable entries in `node.disks`."""
 
 
-def find_disks(config: Config) -> FoundDisks:
+def find_disks(config: Config) -> StartupDisks:
     """Label the new disks of a node, store the list, and return it. Raise `ConfigError`."""
     try:
         stored_list = folders.read_list(config.node.data_dir)
         if stored_list is None and not config.node.disks:
-            return FoundDisks(None, {}, ())
+            return StartupDisks(None, {}, ())
         make_private_directory(str(config.node.data_dir))
-        return _Start(config, stored_list).run()
+        return _DiskDiscovery(config, stored_list).run()
     except OSError as error:
-        problem = f"{error.filename} cannot be used ({error.strerror}); {remedy(error.errno)}"
+        problem = (
+            f"{error.filename} cannot be used ({error.strerror}); {suggest_remedy(error.errno)}"
+        )
         raise ConfigError("node.disks", problem) from None
 
 
@@ -75,54 +82,58 @@ def new_id() -> str:
     return secrets.token_hex(8)
 
 
-class _Start:
+class _DiskDiscovery:
     def __init__(self, config: Config, stored_list: DiskList | None) -> None:
         self._config = config
-        self._stored = stored_list
+        self._stored_list = stored_list
         self._node = config.node.name
         self._data_dir = config.node.data_dir
-        self._named = [str(folder) for folder in config.node.disks]
-        self._processes = list_processes(self._data_dir, (0, *find_used(self._data_dir)))
-        disks = (*(stored_list.disks if stored_list else ()), *self._processes.disks)
+        self._configured_folders = [str(folder) for folder in config.node.disks]
+        self._process_disks = list_processes(
+            self._data_dir, (0, *find_used_indexes(self._data_dir))
+        )
+        disks = (*(stored_list.disks if stored_list else ()), *self._process_disks.disks)
         known_folders = [disk.folder for disk in disks if disk.folder]
-        self._seen = _probe_all((*self._named, *known_folders, "/"))
+        self._probes = _probe_all((*self._configured_folders, *known_folders, "/"))
         self._has_store = lexists(self._data_dir / "store")
 
-    def run(self) -> FoundDisks:
-        disk_list = self._stored or DiskList()
+    def run(self) -> StartupDisks:
+        disk_list = self._stored_list or DiskList()
         if not disk_list.disks:
-            disk_list = disk_list.put(*recall_disks(self._node, self._seen).values())
-        disk_list = follow_labels(disk_list, self._node, self._seen)
-        is_new = self._stored is None and not disk_list.disks
+            disk_list = disk_list.put(*recover_disks(self._node, self._probes).values())
+        disk_list = follow_labels(disk_list, self._node, self._probes)
+        is_new = self._stored_list is None and not disk_list.disks
         is_first = is_new and not self._has_store
         warnings = []
         if is_new and self._has_store:
-            disk_list = self._processes  # Their directories hold the existing data.
+            disk_list = self._process_disks  # Their directories hold the existing data.
             if len(disk_list.disks) < self._config.node.processes:
                 warning = (
                     "node.disks is not used until all of node.processes have their directories."
                 )
-                return FoundDisks(None, {}, (warning,))
+                return StartupDisks(None, {}, (warning,))
         self._refuse_lost_directory(disk_list)
-        for folder in self._named:
+        for folder in self._configured_folders:
             if all(disk.folder != folder for disk in disk_list.disks):
                 try:
-                    disk_list = disk_list.put(self._take(disk_list, folder, is_first=is_first))
-                except Refused as refusal:
+                    disk_list = disk_list.put(
+                        self._admit_folder(disk_list, folder, is_first=is_first)
+                    )
+                except OperationRefused as refusal:
                     if is_first:
                         raise ConfigError("node.disks", str(refusal)) from None
                     warnings.append(f"A folder in node.disks is not used: {refusal}")
-        if disk_list is self._processes:
+        if disk_list is self._process_disks:
             # The list may have been lost, so do not turn the data directory into a disk.
-            return FoundDisks(None, {}, tuple(warnings))
+            return StartupDisks(None, {}, tuple(warnings))
         disk_list = self._label_new(disk_list)
         folders.update_list(self._data_dir, lambda _: disk_list)
-        return FoundDisks(disk_list, self._seen, tuple(warnings))
+        return StartupDisks(disk_list, self._probes, tuple(warnings))
 
     def _refuse_lost_directory(self, disk_list: DiskList) -> None:
         """Fail if the data directory may be unmounted, rather than generate new secrets."""
-        has_files = any(d.folder and self._seen[d.folder].has_store for d in disk_list.disks)
-        consent = self._data_dir / CONSENT
+        has_files = any(d.folder and self._probes[d.folder].has_store for d in disk_list.disks)
+        consent = self._data_dir / ACCEPT_LOSS_MARKER
         if has_files and not (self._has_store or other_seeds(self._config) or exists(consent)):
             raise ConfigError(
                 "node.data_dir",
@@ -132,42 +143,48 @@ class _Start:
                 f"{consent}`, and start again",
             )
 
-    def _take(self, disk_list: DiskList, folder: str, *, is_first: bool) -> ListedDisk:
-        """Return a new disk for an entry of `node.disks`. Raises `Refused`."""
+    def _admit_folder(self, disk_list: DiskList, folder: str, *, is_first: bool) -> ListedDisk:
+        """Return a new disk for an entry of `node.disks`. Raises `OperationRefused`."""
         add_command = f"`dynamo disk add {self._node} {folder}`"
         if folder in disk_list.seen:
-            raise Refused(
+            raise OperationRefused(
                 "bad_folder", f"{folder} was a disk before. {add_command} makes it one again."
             )
         if folder == str(self._data_dir):
-            return new_disk(disk_list, folder, "", ())
-        check_new_folder(folder, self._node, self._seen[folder])
-        system_ids = {self._seen[path].file_system for path in ("/", str(self._data_dir))}
+            return make_disk(disk_list, folder, "", ())
+        check_new_folder(folder, self._node, self._probes[folder])
+        system_ids = {self._probes[path].file_system for path in ("/", str(self._data_dir))}
         mounted_folders = [
-            path for path in self._named if self._seen[path].file_system not in system_ids
+            path
+            for path in self._configured_folders
+            if self._probes[path].file_system not in system_ids
         ]
         # Allow a trial setup in which no directory has its own file system.
         if folder not in mounted_folders and (mounted_folders or not is_first):
-            raise Refused(
+            raise OperationRefused(
                 "bad_folder",
                 f"{folder} is on the system's disk, so its own disk may not be mounted. Mount it. "
                 f"To use it anyway, remove it from node.disks and run {add_command} with --force.",
             )
-        return new_disk(disk_list, folder, new_id(), ())
+        return make_disk(disk_list, folder, new_id(), ())
 
     def _label_new(self, disk_list: DiskList) -> DiskList:
         """Measure and label the new disks."""
-        probes = {d.index: self._seen[d.folder] for d in disk_list.disks if d.folder}
-        new_indexes = [disk.index for disk in disk_list.staying if disk.folder and not disk.size]
+        probes = {d.index: self._probes[d.folder] for d in disk_list.disks if d.folder}
+        new_indexes = [
+            disk.index for disk in disk_list.active_disks if disk.folder and not disk.size
+        ]
         usages = {
-            index: Use(probe.file_system, probe.size if probe.has_store else probe.free, 0)
+            index: DiskUsage(probe.file_system, probe.size if probe.has_store else probe.free, 0)
             for index, probe in probes.items()
         }
-        disk_list = measure(disk_list, usages, {usages[index].file_system for index in new_indexes})
+        disk_list = measure_disks(
+            disk_list, usages, {usages[index].file_system for index in new_indexes}
+        )
         for disk in disk_list.disks:
             if disk.index and disk.index in new_indexes:
                 folders.write_label(disk.folder, disk.label(self._node))
-                self._seen[disk.folder] = folders.look_at(disk.folder)
+                self._probes[disk.folder] = folders.probe_folder(disk.folder)
         return disk_list
 
 
@@ -175,5 +192,7 @@ def _probe_all(paths: Iterable[str]) -> dict[str, DiskProbe]:
     probes = {path: Future[DiskProbe]() for path in paths}
     for path, probe in probes.items():
         folders.probe_in_thread(path, probe.set_result)
-    wait(probes.values(), ANSWER_S)
-    return {path: probe.result() if probe.done() else SILENT for path, probe in probes.items()}
+    wait(probes.values(), PROBE_TIMEOUT_S)
+    return {
+        path: probe.result() if probe.done() else TIMED_OUT_PROBE for path, probe in probes.items()
+    }

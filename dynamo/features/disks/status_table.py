@@ -6,13 +6,13 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from dynamo.client.terminal import print_table
-from dynamo.text.phrases import MISSING, number, size
+from dynamo.text.phrases import MISSING, render_number, render_size
 
 Json = Mapping[str, Any]
 
-HEAD = ("NODE", "DISK", "STATE", "SIZE", "FREE", "USED", "REPLICAS")
+COLUMNS = ("NODE", "DISK", "STATE", "SIZE", "FREE", "USED", "REPLICAS")
 
-_WORDS = {"well": "healthy", "away": "down", "restoring": "recovering"}
+_STATE_LABELS = {"well": "healthy", "away": "down", "restoring": "recovering"}
 
 
 def list_disks(members: Iterable[Json]) -> list[tuple[str, Json]]:
@@ -21,12 +21,12 @@ def list_disks(members: Iterable[Json]) -> list[tuple[str, Json]]:
 
 
 def print_disks(disks: Iterable[tuple[str, Json]]) -> None:
-    if rows := [_row(node, disk) for node, disk in disks]:
-        print_table(HEAD, rows, right="SIZE FREE USED REPLICAS")
+    if rows := [_format_row(node, disk) for node, disk in disks]:
+        print_table(COLUMNS, rows, right="SIZE FREE USED REPLICAS")
 
 
-def _row(node: str, disk: Json) -> tuple[str, ...]:
-    state = _WORDS.get(disk["state"]) or str(disk["state"])
+def _format_row(node: str, disk: Json) -> tuple[str, ...]:
+    state = _STATE_LABELS.get(disk["state"]) or str(disk["state"])
     free_bytes = disk["free"]
     if disk["fault"]:
         fault = disk["fault"].partition(":")[0].partition(",")[0]
@@ -39,8 +39,8 @@ def _row(node: str, disk: Json) -> tuple[str, ...]:
         node,
         name,
         state,
-        size(disk["size"]),
-        size(free_bytes),
+        render_size(disk["size"]),
+        render_size(free_bytes),
         used_percent,
-        number(disk["objects"]),
+        render_number(disk["objects"]),
     )

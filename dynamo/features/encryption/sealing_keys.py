@@ -44,10 +44,10 @@ class SealingKeys:
     former_secrets: Sequence[str] = ()
     """Retired cluster secrets, still tried when unwrapping a sealing key."""
 
-    _known: dict[bytes, bytes] = attrs.field(factory=dict)
+    _unwrapped_keys: dict[bytes, bytes] = attrs.field(factory=dict)
     """Cache of unwrapped keys, by their wrapped form."""
 
-    _stored: dict[str, bytes] = attrs.field(factory=dict, init=False)
+    _wrapped_keys: dict[str, bytes] = attrs.field(factory=dict, init=False)
     """Wrapped keys by entry name."""
 
     def __attrs_post_init__(self) -> None:
@@ -55,61 +55,63 @@ class SealingKeys:
 
     def _on_entry(self, entry: Bucket) -> None:
         if entry.name.startswith(SEALING):
-            self._stored[entry.name] = entry.properties.entry
+            self._wrapped_keys[entry.name] = entry.properties.entry
 
-    async def make(self) -> bytes:
+    async def ensure_key(self) -> bytes:
         """Return the active sealing key, creating it if needed. Raises `QuorumNotMet`."""
-        if not self._stored:
+        if not self._wrapped_keys:
             content = BucketProperties(entry=self._wrap(self.random_bytes(SEALING_KEY_BYTES)))
             name = f"{SEALING}/{self.random_bytes(ID_BYTES).hex()}"
-            await self.buckets.make(name, content, change=False)
+            await self.buckets.create_or_update(name, content, change=False)
             # Earlier releases read only this entry.
             with suppress(BucketExists):
-                await self.buckets.make(SEALING, content, change=False)
-        return self.all()[0]
+                await self.buckets.create_or_update(SEALING, content, change=False)
+        return self.list_keys()[0]
 
     async def adopt(self, key: bytes) -> None:
         """Import another cluster's sealing key, for decryption only. Raises `QuorumNotMet`."""
-        await self.make()
-        if key not in self.all():
+        await self.ensure_key()
+        if key not in self.list_keys():
             # This name sorts after those of the cluster's own keys, so it never becomes active.
             name = f"{SEALING}/restored-{self.random_bytes(ID_BYTES).hex()}"
-            await self.buckets.make(name, BucketProperties(entry=self._wrap(key)), change=False)
+            await self.buckets.create_or_update(
+                name, BucketProperties(entry=self._wrap(key)), change=False
+            )
 
-    def all(self) -> list[bytes]:
+    def list_keys(self) -> list[bytes]:
         """Return all sealing keys, active one first. Raise `NotReady` if any is unavailable."""
-        keys = [self.unwrap(self._stored[name]) for name in sorted(self._stored)]
+        keys = [self.unwrap(self._wrapped_keys[name]) for name in sorted(self._wrapped_keys)]
         if not keys:
             raise NotReady("This node has not received the cluster's encryption key yet.")
         return keys
 
     async def seal(self, label: str, text: str) -> bytes:
         """Encrypt `text`, with `label` as associated data. Raises `QuorumNotMet`."""
-        return seal(await self.make(), label, text, self.random_bytes(NONCE_BYTES))
+        return seal(await self.ensure_key(), label, text, self.random_bytes(NONCE_BYTES))
 
     def unseal(self, label: str, sealed: bytes) -> str | None:
         """Decrypt the result of `seal`, or return None if no key matches. Raises `NotReady`."""
-        plaintexts = (unseal(key, label, sealed) for key in self.all())
+        plaintexts = (unseal(key, label, sealed) for key in self.list_keys())
         return next((text for text in plaintexts if text is not None), None)
 
     async def rewrap(self) -> None:
         """Re-encrypt the sealing keys under the current cluster secret, if needed."""
         is_changed = False
-        for name, wrapped_key in sorted(self._stored.items()):
+        for name, wrapped_key in sorted(self._wrapped_keys.items()):
             key_and_secret = unwrap(wrapped_key, [*self.cluster_secrets, *self.former_secrets])
-            if key_and_secret is not None and key_and_secret[1] != self._present_secret():
+            if key_and_secret is not None and key_and_secret[1] != self._current_secret():
                 content = BucketProperties(entry=self._wrap(key_and_secret[0]))
-                await self.buckets.make(name, content, change=True)
+                await self.buckets.create_or_update(name, content, change=True)
                 is_changed = True
         if is_changed:
             log.info("The access keys are now encrypted under the current cluster secret")
 
     def _wrap(self, key: bytes) -> bytes:
-        return wrap(key, self._present_secret(), self.random_bytes(NONCE_BYTES))
+        return wrap(key, self._current_secret(), self.random_bytes(NONCE_BYTES))
 
     def unwrap(self, wrapped_key: bytes) -> bytes:
         """Decrypt a stored sealing key, or raise `NotReady`."""
-        key = self._known.get(wrapped_key)
+        key = self._unwrapped_keys.get(wrapped_key)
         if key is None:
             key_and_secret = unwrap(wrapped_key, [*self.cluster_secrets, *self.former_secrets])
             if key_and_secret is None:
@@ -117,8 +119,8 @@ class SealingKeys:
                     "This node cannot decrypt access keys and files, because it lacks the "
                     "cluster's secret. Give cluster.secret the same value as on the other nodes."
                 )
-            key = self._known[wrapped_key] = key_and_secret[0]
+            key = self._unwrapped_keys[wrapped_key] = key_and_secret[0]
         return key
 
-    def _present_secret(self) -> str | None:
+    def _current_secret(self) -> str | None:
         return self.cluster_secrets[0] if self.cluster_secrets else None

@@ -19,7 +19,7 @@ from dynamo.features.encryption.rules.content import (
     Crypt,
     PartsDecryptor,
     cluster_wrapping_key,
-    crypt_from,
+    make_stream_cipher,
     unwrap_key,
     wrap_key,
 )
@@ -31,7 +31,7 @@ from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import Part
 from dynamo.kernel.model.record import Version
 
-BLOCKED = "blocked encryption"
+BLOCKED_ENCRYPTION = "blocked encryption"
 """Bucket configuration entry with the encryption type blocked for uploads: `SSE-C` or `NONE`."""
 
 KeyKind = Literal["cluster", "customer"]
@@ -58,13 +58,13 @@ class Encryption:
         require_allowed(bucket, key)
         content_key = self.random_bytes(CONTENT_KEY_BYTES)
         meta = {**upload.meta, KEY_META: await self.wrap(content_key, key)}
-        return replace(upload, meta=meta, encrypt=crypt_from(content_key, NO_NONCE))
+        return replace(upload, meta=meta, encrypt=make_stream_cipher(content_key, NO_NONCE))
 
     async def wrap(self, content_key: bytes, key: bytes) -> str:
         """Wrap a content key under a customer key or `CLUSTER_KEY`, for storage in `KEY_META`."""
         kind = kind_of(key)
         if kind == "cluster":
-            key = cluster_wrapping_key(await self.sealing.make())
+            key = cluster_wrapping_key(await self.sealing.ensure_key())
         return f"{kind} {base64.b64encode(wrap_key(content_key, key)).decode()}"
 
     def content_key(self, version: Version, customer_key: bytes | None = None) -> bytes:
@@ -82,7 +82,7 @@ class Encryption:
             )
         if kind == "cluster":
             require_no_customer_key(customer_key)
-            keys = [cluster_wrapping_key(sealing_key) for sealing_key in self.sealing.all()]
+            keys = [cluster_wrapping_key(sealing_key) for sealing_key in self.sealing.list_keys()]
         else:
             assert customer_key is not None
             keys = [customer_key]
@@ -97,7 +97,7 @@ class Encryption:
     def decryptor(self, content_key: bytes, parts: Sequence[Part], start: int) -> Crypt:
         """Return a function that decrypts a file from the byte `start` on."""
         if not parts:
-            return crypt_from(content_key, NO_NONCE, start)
+            return make_stream_cipher(content_key, NO_NONCE, start)
         return PartsDecryptor(content_key, [(part.size, part.nonce) for part in parts], start)
 
 
@@ -108,7 +108,7 @@ def default_key(bucket: Bucket) -> bytes | None:
 
 def require_allowed(bucket: Bucket, key: bytes | None) -> None:
     """Raise `AccessDenied` if `key` is a customer key and the bucket blocks SSE-C."""
-    if kind_of(key) == "customer" and bucket.properties.document(BLOCKED) == "SSE-C":
+    if kind_of(key) == "customer" and bucket.properties.document(BLOCKED_ENCRYPTION) == "SSE-C":
         raise AccessDenied(
             "customer_key_blocked", "This bucket blocks uploads with customer keys (SSE-C)."
         )

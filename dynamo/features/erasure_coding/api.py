@@ -10,10 +10,10 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
-from dynamo.errors import BadRequest, NotReady, Refused, Replaced, SettingsFull
+from dynamo.errors import BadRequest, NotReady, OperationRefused, ResultReplaced, SettingsFull
 from dynamo.features.erasure_coding.forecasts import Forecasts
 from dynamo.features.erasure_coding.messages import FragmentsReply
-from dynamo.features.erasure_coding.plans import Plans
+from dynamo.features.erasure_coding.plans import PlanRegistry
 from dynamo.features.erasure_coding.rules.descriptions import (
     describe_code,
     describe_file,
@@ -24,15 +24,15 @@ from dynamo.features.erasure_coding.rules.scheme import (
     AFTER_S_MAX,
     CODE,
     OFF,
-    Setting,
+    CodeSetting,
     read_code,
     setting_of,
 )
 from dynamo.features.erasure_coding.status import CodeStatus
 from dynamo.features.erasure_coding.totals import TIMEOUT_S, CodedTotal
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, about, describe
+from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions
@@ -44,19 +44,25 @@ from dynamo.kernel.redundancy.rules.shards import Location, count_spare, group_s
 from dynamo.kernel.wire.protocol import CODED_FILES
 from dynamo.kernel.wire.redundancy_messages import FileRef
 from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import NO_PARAMETERS, RETRY, read_attempt, read_query
+from dynamo.rest.parameters import IDEMPOTENCY_HEADER, NO_PARAMETERS, read_attempt, read_query
 from dynamo.rest.permissions import permissions_of
 from dynamo.text.phrases import format_count, format_names
 
-_TRIAL: Named = {"code": about(str, "Preview this scheme, such as `4+2`, instead of the bucket's.")}
-_OF_VERSION: Named = {"version_id": about(str, "An older version, in a bucket with versioning.")}
-
-_PREFER: Named = {
-    "Prefer": about(str, "`return=minimal` estimates `saved_bytes`, which is cheaper.")
+_PREVIEW_QUERY: ParameterTypes = {
+    "code": documented(str, "Preview this scheme, such as `4+2`, instead of the bucket's.")
 }
-_LESS_SAFE = Refused("code_less_safe", "The scheme tolerates fewer failures than replication.")
-_NO_SPACE = Refused("too_little_room", "The erasure-coded files would no longer fit.")
-_TOO_OLD = Refused("members_too_old", "A member runs a release without erasure coding.")
+_VERSION_QUERY: ParameterTypes = {
+    "version_id": documented(str, "An older version, in a bucket with versioning.")
+}
+
+_PREFER: ParameterTypes = {
+    "Prefer": documented(str, "`return=minimal` estimates `saved_bytes`, which is cheaper.")
+}
+_LESS_SAFE = OperationRefused(
+    "code_less_safe", "The scheme tolerates fewer failures than replication."
+)
+_NO_SPACE = OperationRefused("too_little_room", "The erasure-coded files would no longer fit.")
+_TOO_OLD = OperationRefused("members_too_old", "A member runs a release without erasure coding.")
 
 
 class _CodeChange(msgspec.Struct, forbid_unknown_fields=True):
@@ -71,7 +77,7 @@ class _CodeChange(msgspec.Struct, forbid_unknown_fields=True):
     force: bool = False
     """Accept a scheme that tolerates fewer failures than replication, or would fill a disk."""
 
-    def apply_to(self, properties: BucketProperties, default_copies: int) -> Setting:
+    def apply_to(self, properties: BucketProperties, default_copies: int) -> CodeSetting:
         """Return the new setting. Raises `BadRequest`."""
         old_setting = setting_of(properties)
         copies = properties.n or default_copies
@@ -82,7 +88,7 @@ class _CodeChange(msgspec.Struct, forbid_unknown_fields=True):
                 "bad_code", "A minimum age needs an erasure coding scheme. Set one too."
             )
         if new_setting.code != old_setting.code:
-            _require_fitting(new_setting, copies)
+            _require_enough_replicas(new_setting, copies)
         return new_setting
 
 
@@ -192,60 +198,60 @@ class ErasureCodingApi:
     """The routes `/v1/codes`, and `code` and `fragments` below a bucket."""
 
     coordinator: Coordinator
-    plans: Plans
+    plans: PlanRegistry
     status: CodeStatus
     forecasts: Forecasts
     app = ApiRoutes()
 
     @app.route("/v1/codes", methods=["GET"])
-    @describe("Buckets", needs="any key", headers=_PREFER, answers={200: _Codes})
-    async def list_codes(self, request: Request) -> Answer:
+    @describe("Buckets", needs="any key", headers=_PREFER, responses={200: _Codes})
+    async def list_codes(self, request: Request) -> HttpResponse:
         """List the erasure coding scheme and space savings of each bucket that has one."""
         read_query(request, NO_PARAMETERS)
         buckets = [b for b in await self.coordinator.list_buckets() if b.properties.document(CODE)]
-        buckets = list(filter(permissions_of(request).sees, buckets))
+        buckets = list(filter(permissions_of(request).can_see, buckets))
         measures = request.header(b"prefer") != "return=minimal"
-        return json_answer(_Codes(await self._describe(buckets, measures=measures)))
+        return json_response(_Codes(await self._describe_buckets(buckets, measures=measures)))
 
     @app.route("/v1/buckets/<bucket>/code", methods=["GET"])
-    @describe("Buckets", needs="see bucket", query=_TRIAL, answers={200: _Code})
-    async def get_code(self, request: Request, bucket: str) -> Answer:
+    @describe("Buckets", needs="see bucket", query=_PREVIEW_QUERY, responses={200: _Code})
+    async def get_code(self, request: Request, bucket: str) -> HttpResponse:
         """Get a bucket's erasure coding scheme, or preview another scheme."""
-        params = read_query(request, _TRIAL)
+        params = read_query(request, _PREVIEW_QUERY)
         bucket_config = await self.coordinator.find_bucket(decode_bucket(bucket))
         if "code" not in params:
-            return json_answer((await self._describe([bucket_config]))[0])
-        plan = self.plans.make(bucket_config)
+            return json_response((await self._describe_buckets([bucket_config]))[0])
+        plan = self.plans.make_plan(bucket_config)
         # An unescaped plus arrives as a space.
         setting = read_code(params["code"].replace(" ", "+"), plan.setting.after_s)
-        _require_fitting(setting, plan.copies)
-        return json_answer(_code_json(self._preview(bucket_config, setting)))
+        _require_enough_replicas(setting, plan.copies)
+        return json_response(_code_json(self._preview_plan(bucket_config, setting)))
 
     @app.route("/v1/buckets/<bucket>/code", methods=["PUT"])
     @describe(
         "Buckets",
         needs="configure",
-        headers=RETRY,
+        headers=IDEMPOTENCY_HEADER,
         body=_CodeChange,
-        answers={200: _Code},
-        errors=(_LESS_SAFE, _NO_SPACE, _TOO_OLD, Replaced, SettingsFull),
+        responses={200: _Code},
+        errors=(_LESS_SAFE, _NO_SPACE, _TOO_OLD, ResultReplaced, SettingsFull),
     )
-    async def set_code(self, request: Request, bucket: str) -> Answer:
+    async def set_code(self, request: Request, bucket: str) -> HttpResponse:
         """Set a bucket's erasure coding scheme. Large files are encoded in the background."""
         name = decode_bucket(bucket)
         protocol = self.plans.view.protocol
-        change = await read_json(request, _CodeChange, code="bad_code", what="code")
+        change = await read_json(request, _CodeChange, code="bad_code", label="code")
         bucket_config = await self.coordinator.find_bucket(name)
         copies = self.plans.records.buckets.default_copies
         setting = change.apply_to(bucket_config.properties, copies)
         if setting.code != setting_of(bucket_config.properties).code and not change.force:
-            await self._require_safe(self._preview(bucket_config, setting))
+            await self._require_safe(self._preview_plan(bucket_config, setting))
 
         def edit(properties: BucketProperties) -> dict[str, str]:
             new_setting = change.apply_to(properties, copies)
             if new_setting.k > 1 and not protocol.all_support(CODED_FILES):
                 outdated_hosts = format_names(hosts_of(protocol.members_before(CODED_FILES)))
-                raise Refused(
+                raise OperationRefused(
                     _TOO_OLD.code,
                     f"Upgrade {outdated_hosts} first. Erasure coding needs release 0.4.",
                 )
@@ -256,17 +262,17 @@ class ErasureCodingApi:
             )
 
         updated_bucket = await self.coordinator.change_documents(
-            name, edit, attempt=read_attempt(request), client_left=request.has_client_left
+            name, edit, attempt=read_attempt(request), client_left=request.check_client_left
         )
-        return json_answer((await self._describe([updated_bucket]))[0])
+        return json_response((await self._describe_buckets([updated_bucket]))[0])
 
     @app.route("/v1/buckets/<bucket>/fragments/<rest:key>", methods=["GET"])
-    @describe("Cluster", needs="read", query=_OF_VERSION, answers={200: _Fragments})
-    async def list_fragments(self, request: Request, bucket: str, key: str) -> Answer:
+    @describe("Cluster", needs="read", query=_VERSION_QUERY, responses={200: _Fragments})
+    async def list_fragments(self, request: Request, bucket: str, key: str) -> HttpResponse:
         """Get the fragments of a file, and the members that have them."""
         coordinator = self.coordinator
         path = decode_key(key)
-        version_id = read_query(request, _OF_VERSION).get("version_id", "")
+        version_id = read_query(request, _VERSION_QUERY).get("version_id", "")
         if version_id and not is_id(version_id):
             raise BadRequest("bad_parameter", "version_id must be the id of a version.")
         bucket_config = await coordinator.find_bucket(decode_bucket(bucket))
@@ -278,7 +284,7 @@ class ErasureCodingApi:
             stored_key = await coordinator.files_of(bucket_config, path).locate(
                 bucket_config, path, quorum
             )
-        plan = self.plans.make(bucket_config)
+        plan = self.plans.make_plan(bucket_config)
         replies = await self.status.find_fragments(plan, stored_key.encode())
         if not replies.keys() & self.plans.owners(plan, stored_key.encode()):
             raise NotReady("No owner of the file has answered.")
@@ -288,35 +294,37 @@ class ErasureCodingApi:
         versions = _versions_json(
             plan, stored_key.encode(), replies, dict(zip(contents, locations, strict=True))
         )
-        return json_answer(_Fragments(plan.in_use, versions))
+        return json_response(_Fragments(plan.in_use, versions))
 
-    def _preview(self, bucket: Bucket, setting: Setting) -> CodePlan:
+    def _preview_plan(self, bucket: Bucket, setting: CodeSetting) -> CodePlan:
         """Return the plan that a bucket would have with another setting."""
         properties = bucket.properties.with_documents(bucket.revision + 1, {CODE: setting.text})
-        return self.plans.make(replace(bucket, properties=properties))
+        return self.plans.make_plan(replace(bucket, properties=properties))
 
     async def _require_safe(self, plan: CodePlan) -> None:
-        """Raise `Refused` if a plan is less fault-tolerant than replication, or would fill a
+        """Raise `OperationRefused` if a plan is less fault-tolerant than replication, or would fill a
         disk."""
         if plan.is_less_safe:
             reason = f"{describe_risk(plan)} If that is what you want, ask again with force."
-            raise Refused(_LESS_SAFE.code, reason)
+            raise OperationRefused(_LESS_SAFE.code, reason)
         forecast = await self.forecasts.forecast()
         if forecast and (
-            reason := await self.forecasts.in_thread(partial(forecast.overflow, plan))
+            reason := await self.forecasts.in_thread(partial(forecast.describe_overflow, plan))
         ):
-            raise Refused(
+            raise OperationRefused(
                 _NO_SPACE.code, f"{reason} Free some space first, or ask again with force."
             )
 
-    async def _describe(self, buckets: list[Bucket], *, measures: bool = True) -> list[_Code]:
-        plans = [self.plans.make(bucket) for bucket in buckets]
+    async def _describe_buckets(
+        self, buckets: list[Bucket], *, measures: bool = True
+    ) -> list[_Code]:
+        plans = [self.plans.make_plan(bucket) for bucket in buckets]
         coded_plans = [plan for plan in plans if plan.bucket.properties.document(CODE)]
         totals = await self.status.totals(coded_plans, measures=measures) if coded_plans else {}
         return [_code_json(plan, totals.get(plan.bucket_id)) for plan in plans]
 
 
-def _require_fitting(setting: Setting, copies: int) -> None:
+def _require_enough_replicas(setting: CodeSetting, copies: int) -> None:
     if setting.m >= copies:
         raise BadRequest(
             "bad_code",
@@ -344,12 +352,12 @@ def _code_json(plan: CodePlan, total: CodedTotal | None = None) -> _Code:
     if total is not None:
         code.exact = total.is_exact
         code.busy = total.is_busy
-        code.waits_for = total.why
+        code.waits_for = total.wait_reason
         code.checking = total.is_checking
     if total is not None and plan.k > 1:
-        code.coded_bytes = total.coded
-        code.waiting_bytes = total.waiting
-        code.saved_bytes = total.saved
+        code.coded_bytes = total.coded_bytes
+        code.waiting_bytes = total.waiting_bytes
+        code.saved_bytes = total.saved_bytes
         code.saved_exact = total.is_exact and total.is_measured
     return code
 

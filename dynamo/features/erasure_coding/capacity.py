@@ -13,8 +13,8 @@ from functools import partial
 
 import attrs
 
-from dynamo.features.erasure_coding.fragment_builder import Builder
-from dynamo.features.erasure_coding.plans import Plans
+from dynamo.features.erasure_coding.fragment_builder import FragmentBuilder
+from dynamo.features.erasure_coding.plans import PlanRegistry
 from dynamo.features.erasure_coding.rules.forecast import shares_of
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.totals import CodedTotal, read_totals
@@ -25,11 +25,11 @@ from dynamo.kernel.storage.records import fragment_rows, record_rows
 from dynamo.runtime.locks import Lock
 from dynamo.text.phrases import format_size
 
-FITS_S = 30.0
-SHORTAGE_S = 2.0
+FIT_CACHE_S = 30.0
+SHORTAGE_CACHE_S = 2.0
 """Seconds for which each result of a forecast is reused."""
 
-USABLE_PART = 0.9
+USABLE_FRACTION = 0.9
 """The part of a disk's free space that a change of scheme may take. The rest is for clients."""
 
 
@@ -45,15 +45,15 @@ def needs_forecast(plan: CodePlan, old_ks: Iterable[int]) -> bool:
 class ConversionCapacity:
     """Checks the free space before a conversion. `bodies` supplies the chunk size."""
 
-    plans: Plans
-    builder: Builder
+    plans: PlanRegistry
+    builder: FragmentBuilder
     bodies: BodyTransfer
     _forecast: tuple[list[CodePlan], float, str] = ([], 0.0, "")
     """The plans of the last forecast, its time, and its result."""
 
-    _forecasting: Lock = attrs.Factory(Lock)
+    _forecast_lock: Lock = attrs.Factory(Lock)
 
-    async def why_too_large(self) -> str:
+    async def shortage_reason(self) -> str:
         """Return why the planned fragments of all buckets do not fit on some member, or "".
 
         Each holder considers all members, because its new fragments free nothing without theirs.
@@ -61,12 +61,12 @@ class ConversionCapacity:
         records = self.plans.records
         if await records.preloader.call(records.chunks.free_bytes) is None:
             return ""
-        async with self._forecasting:
+        async with self._forecast_lock:
             clock = self.builder.readers.clock
-            plans = list(filter(None, map(self.plans.of, self.plans.watched)))
+            plans = list(filter(None, map(self.plans.plan_for, self.plans.watched_buckets)))
             cached_plans, cached_at, reason = self._forecast
             if cached_plans != plans or clock.seconds() >= cached_at + (
-                SHORTAGE_S if reason else FITS_S
+                SHORTAGE_CACHE_S if reason else FIT_CACHE_S
             ):
                 totals = await read_totals(self.plans.view, clock, plans)
                 reason = self._describe_shortage({plan: totals[plan.bucket_id] for plan in plans})
@@ -88,9 +88,9 @@ class ConversionCapacity:
                     growth[file_systems.get(name, name)] += round(share * size) - usage.stored
                     free_bytes[name] = max(usage.free, free_bytes.get(name, 0))
         for name in sorted(free_bytes):
-            if (needed_bytes := growth[file_systems.get(name, name)]) > USABLE_PART * free_bytes[
-                name
-            ]:
+            if (
+                needed_bytes := growth[file_systems.get(name, name)]
+            ) > USABLE_FRACTION * free_bytes[name]:
                 return (
                     f"{format_member(name)} needs {format_size(needed_bytes)} more for the scheme "
                     f"that the ring allows, and has only {format_size(free_bytes[name])} free."
@@ -102,13 +102,13 @@ class ConversionCapacity:
 
         The other half is left for `low_space_conversion`.
         """
-        return free_bytes is None or 2 * self._bytes_with(fragment.stripes) <= free_bytes
+        return free_bytes is None or 2 * self._required_bytes(fragment.stripes) <= free_bytes
 
     async def plan_turn(self, plan: CodePlan, fragment: Fragment) -> tuple[bool, bool]:
         """Return whether a fragment fits on the disk, and whether it may use the disk reserve."""
         read_local = partial(self._read_local, plan, fragment)
         chunks, free_bytes, uses_reserve = await self.plans.records.preloader.call(read_local)
-        fits = free_bytes is None or self._bytes_with(chunks) <= free_bytes
+        fits = free_bytes is None or self._required_bytes(chunks) <= free_bytes
         # This follows a rejected request, whose reason must not have expired in between.
         is_refused = self.builder.was_refused(uses_reserve=uses_reserve, grace_s=1.0)
         return fits and not is_refused, uses_reserve
@@ -121,9 +121,15 @@ class ConversionCapacity:
         """
         records = self.plans.records
         view = records.engine.view()
-        prefix = fragment_rows.prefix_of(plan.bucket_id, fragment.key, content_id(fragment.chunks))
-        old_ks = [fragment_rows.split_row(row)[1] for row in fragment_rows.rows_under(view, prefix)]
-        record = record_rows.look(view, record_rows.RECORDS, plan.bucket_id, fragment.key).record
+        prefix = fragment_rows.row_key_prefix(
+            plan.bucket_id, fragment.key, content_id(fragment.chunks)
+        )
+        old_ks = [
+            fragment_rows.parse_row_key(row)[1] for row in fragment_rows.scan_row_keys(view, prefix)
+        ]
+        record = record_rows.read_stored(
+            view, record_rows.RECORDS, plan.bucket_id, fragment.key
+        ).record
         is_repaid = any(k <= fragment.k for k in old_ks) or fragment.chunks in record.chunk_lists()
         stored_chunks = sum(
             map(records.chunks.has, fragment.own_chunks[:-1])
@@ -134,9 +140,10 @@ class ConversionCapacity:
             is_repaid,
         )
 
-    def _bytes_with(self, chunks: int) -> int:
+    def _required_bytes(self, chunks: int) -> int:
         """Return an upper bound on the bytes needed for `chunks` and all builds in progress."""
         pending_chunks = sum(
-            build.fragment.stripes - len(build.made) for build in self.builder.builds.values()
+            build.fragment.stripes - len(build.stripe_chunks)
+            for build in self.builder.builds.values()
         )
         return (chunks + pending_chunks) * self.bodies.chunk_bytes

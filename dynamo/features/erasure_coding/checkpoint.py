@@ -56,18 +56,18 @@ class Checkpoint:
 
     async def save(self) -> None:
         """Write the checkpoint. The tasks and the peer port must have stopped."""
-        if not self.coding.plans.watched:
+        if not self.coding.plans.watched_buckets:
             return
         self._is_saving = True
         await self._records.submit(lambda *_: None, frees_space=True)  # Drains earlier commits.
         for build in self.rebalance.builder.builds.values():  # These may still commit their rows.
-            self.rebalance.add((build.plan.bucket_id, build.row))
+            self.rebalance.enqueue((build.plan.bucket_id, build.row))
         state = _State(
             self._identify_store(),
             self.kernel.env.wall_clock(),
             {task.name: task.save_scans() for task in self._tasks},
             {bucket_id: dict(total) for bucket_id, total in self.coding.totals.items()},
-            self.coding.epochs.known,
+            self.coding.epochs.by_member,
             list(self.freeing.candidates),
             list(self.rebalance.reminders),
             list(self.rebalance.superseded),
@@ -95,16 +95,16 @@ class Checkpoint:
         with suppress(msgspec.DecodeError):  # Another release has written it.
             state = msgspec.msgpack.decode(data, type=_State)
             if state.store == self._identify_store():
-                self._apply(state)
+                self._apply_state(state)
 
-    def _apply(self, state: _State) -> None:
+    def _apply_state(self, state: _State) -> None:
         downtime_s = max(self.kernel.env.wall_clock() - state.saved_at, 0)
         for task in self._tasks:
             task.restore_scans(state.scans[task.name], downtime_s)
         self.coding.totals = {
             bucket_id: Counter(state.totals[bucket_id]) for bucket_id in self.coding.scans
         }
-        self.coding.epochs.known = state.store_epochs
+        self.coding.epochs.by_member = state.store_epochs
         self.freeing.candidates = dict.fromkeys(state.candidates, 0)
         self.rebalance.reminders.update(dict.fromkeys(state.reminders))
         self.rebalance.superseded.update(dict.fromkeys(state.superseded))

@@ -31,7 +31,7 @@ WINDOW = 256
 class RowRepairer(Protocol):
     """Repairs corrupt fragment rows. `FragmentRebalance` implements it."""
 
-    def look_at(self, bucket_id: bytes, row: bytes) -> None: ...
+    def schedule_repair(self, bucket_id: bytes, row: bytes) -> None: ...
 
 
 @attrs.define(eq=False)
@@ -42,23 +42,25 @@ class ChunkLookup:
     records: RecordStore
     rebalance: RowRepairer
 
-    async def find(self, op: FindChunks) -> FoundReply:
+    async def find_chunks(self, op: FindChunks) -> FoundReply:
         corrupt_rows: list[bytes] = []
-        find_chunks = partial(self._find, op, self.view.layout.version, corrupt_rows)
+        find_chunks = partial(self._find_chunks, op, self.view.layout.version, corrupt_rows)
         reply = await self.records.preloader.call(find_chunks)
         for row in corrupt_rows:
-            self.rebalance.look_at(op.bucket_id, row)
+            self.rebalance.schedule_repair(op.bucket_id, row)
         return reply
 
-    def describe(self, op: ListFragments) -> Deferred[FragmentsReply]:
-        return self.records.preloader.call(partial(self._describe, op))
+    def list_fragments(self, op: ListFragments) -> Deferred[FragmentsReply]:
+        return self.records.preloader.call(partial(self._list_fragments, op))
 
-    def _find(self, op: FindChunks, layout: int, corrupt_rows: list[bytes]) -> FoundReply:
+    def _find_chunks(self, op: FindChunks, layout: int, corrupt_rows: list[bytes]) -> FoundReply:
         fragments: dict[tuple[int, int], None] = {}
         chunks: dict[bytes, None] = {}
         stripes: list[Stripe] = []
         cuts: list[Cut] = []
-        for fragment in _parts_of(self.records.engine.view(), op.bucket_id, op.key, corrupt_rows):
+        for fragment in _local_fragments(
+            self.records.engine.view(), op.bucket_id, op.key, corrupt_rows
+        ):
             if op.digest not in fragment.chunks:
                 continue
             chunk_index = fragment.chunks.index(op.digest)
@@ -71,40 +73,44 @@ class ChunkLookup:
             if fragment.index < k:
                 chunks |= dict.fromkeys(own_chunks)
             else:
-                stripes += [_stripe(fragment, first_stripe + n) for n in range(len(own_chunks))]
+                stripes += [
+                    _make_stripe(fragment, first_stripe + n) for n in range(len(own_chunks))
+                ]
         return FoundReply(layout, tuple(fragments), tuple(chunks), tuple(stripes), tuple(cuts))
 
-    def _describe(self, op: ListFragments) -> FragmentsReply:
+    def _list_fragments(self, op: ListFragments) -> FragmentsReply:
         view = self.records.engine.view()
-        record = record_rows.look(view, record_rows.RECORDS, op.bucket_id, op.key).record
+        record = record_rows.read_stored(view, record_rows.RECORDS, op.bucket_id, op.key).record
         versions = [(v.id, content_id(v.chunks), v.coded) for v in large_versions(op.key, record)]
-        rows = fragment_rows.rows_under(view, fragment_rows.prefix_of(op.bucket_id, op.key))
+        rows = fragment_rows.scan_row_keys(view, fragment_rows.row_key_prefix(op.bucket_id, op.key))
         intact_rows = [
             row for row in list(rows) if fragment_rows.read_intact_row(view, row) is not None
         ]
-        return FragmentsReply(tuple(versions), tuple(map(fragment_rows.split_row, intact_rows)))
+        return FragmentsReply(tuple(versions), tuple(map(fragment_rows.parse_row_key, intact_rows)))
 
 
 def find_rows(view: View, content: Content) -> list[bytes]:
     """Return the row keys of a content's local fragments."""
-    return list(fragment_rows.rows_under(view, fragment_rows.prefix_of(*content)))
+    return list(fragment_rows.scan_row_keys(view, fragment_rows.row_key_prefix(*content)))
 
 
-def _parts_of(
+def _local_fragments(
     view: View, bucket_id: bytes, key: bytes, corrupt_rows: list[bytes]
 ) -> Iterator[Fragment]:
     """Yield a key's local fragments (k = 1 for replicas). Append corrupt rows to `corrupt_rows`."""
     for table in record_rows.TABLES:
-        for chunks in record_rows.look(view, table, bucket_id, key).record.chunk_lists():
+        for chunks in record_rows.read_stored(view, table, bucket_id, key).record.chunk_lists():
             yield Fragment(key, chunks, 1, 0)
-    for row in list(fragment_rows.rows_under(view, fragment_rows.prefix_of(bucket_id, key))):
+    for row in list(
+        fragment_rows.scan_row_keys(view, fragment_rows.row_key_prefix(bucket_id, key))
+    ):
         if (fragment := fragment_rows.read_intact_row(view, row)) is not None:
             yield fragment
         else:
             corrupt_rows.append(row)
 
 
-def _stripe(fragment: Fragment, number: int) -> Stripe:
+def _make_stripe(fragment: Fragment, number: int) -> Stripe:
     k = fragment.k
     chunk_range = slice(number * k, (number + 1) * k)
     parity = fragment.parity[number]

@@ -10,9 +10,9 @@ import click
 
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
-from dynamo.client.option_types import Quantity
+from dynamo.client.option_types import QuantityType
 from dynamo.client.terminal import print_table, print_text
-from dynamo.text.phrases import format_count, names, size, span
+from dynamo.text.phrases import format_count, render_duration, render_names, render_size
 from dynamo.text.quantities import read_duration
 
 Json = Mapping[str, Any]
@@ -20,7 +20,7 @@ Json = Mapping[str, Any]
 ROWS_MAX = 10
 """The number of buckets listed without `--all`."""
 
-_STATES = {
+_STATE_LABELS = {
     "there": "has it",
     "damaged": "damaged",
     "missing": "missing",
@@ -39,7 +39,7 @@ def _read_age(text: str) -> int:
     return 0 if text == "0" else round(read_duration(text))
 
 
-def with_code(command: Callable[..., Any]) -> Callable[..., Any]:
+def with_code_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the erasure coding options to a subcommand."""
     for option in (
         click.option(
@@ -50,13 +50,13 @@ def with_code(command: Callable[..., Any]) -> Callable[..., Any]:
         ),
         click.option(
             "--code-after",
-            type=Quantity("time", _read_age),
+            type=QuantityType("time", _read_age),
             metavar="TIME",
             help="Erasure-code files at this age (default: 1h).",
         ),
         click.option(
             "--code",
-            type=Quantity("code", _read_code, "off"),
+            type=QuantityType("code", _read_code, "off"),
             metavar="K+M",
             help="Erasure-code files above 1 MiB into K+M fragments, of which any M may be "
             "lost, such as 4+2. `off` restores replication.",
@@ -66,7 +66,7 @@ def with_code(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
-def take_code(options: dict[str, Any]) -> dict[str, Any]:
+def pop_code_options(options: dict[str, Any]) -> dict[str, Any]:
     """Remove the erasure coding options from `options`, and return them as a request body."""
     code, after_s, force = (options.pop(name) for name in ("code", "code_after", "force"))
     if force and code is None:
@@ -78,7 +78,7 @@ def take_code(options: dict[str, Any]) -> dict[str, Any]:
 def set_code(client: NodeClient, path: str, change: Json, error_prefix: str = "") -> NodeAnswer:
     """Set the scheme of the bucket at `path`. `error_prefix` names any earlier changes."""
     try:
-        return client.ask("PUT", f"{path}/code", body=change)
+        return client.request("PUT", f"{path}/code", body=change)
     except Failure as failure:
         reason = failure.message.replace("ask again with force", "add --force")
         if failure.code == "no_such_route":
@@ -87,14 +87,14 @@ def set_code(client: NodeClient, path: str, change: Json, error_prefix: str = ""
         raise Failure(message, failure.exit_code, failure.code, document=failure.document) from None
 
 
-def ask_codes(client: NodeClient, *, with_savings: bool = False) -> list[Json]:
+def fetch_codes(client: NodeClient, *, with_savings: bool = False) -> list[Json]:
     """Fetch the buckets that use or have used erasure coding. Empty before release 0.4."""
     headers = {} if with_savings else {"Prefer": "return=minimal"}
-    response = client.ask("GET", "/v1/codes", headers=headers, accept=(404,))
+    response = client.request("GET", "/v1/codes", headers=headers, accept=(404,))
     return list(response.json()["buckets"]) if response.status == 200 else []
 
 
-def code_name(code: Json) -> str:
+def format_code(code: Json) -> str:
     """Format the configured scheme, and the effective one if it differs."""
     configured_code = str(code["code"])
     effective_code = code["in_use"]
@@ -110,7 +110,9 @@ def code_sentences(code: Json) -> Iterator[str]:
     yield code["says"]
     if code["in_use"] != "off":
         age_clause = (
-            f"when they are {span(code['after_s'])} old" if code["after_s"] else "immediately"
+            f"when they are {render_duration(code['after_s'])} old"
+            if code["after_s"]
+            else "immediately"
         )
         yield f"Files above 1 MiB are erasure-coded {age_clause}."
     elif code["checking"]:
@@ -119,45 +121,50 @@ def code_sentences(code: Json) -> Iterator[str]:
         yield code["waits_for"]
 
 
-def print_codes(codes: Sequence[Json], *, everything: bool = False) -> None:
+def print_codes(codes: Sequence[Json], *, show_all: bool = False) -> None:
     """Print a table of the erasure-coded buckets, largest first."""
     active_codes = [c for c in codes if c["code"] != "off" or c["checking"] or c["waits_for"]]
     active_codes.sort(key=lambda code: -code["coded_bytes"] - code["waiting_bytes"])
-    visible_codes = active_codes if everything else active_codes[:ROWS_MAX]
+    visible_codes = active_codes if show_all else active_codes[:ROWS_MAX]
     if visible_codes:
         header = ("BUCKET", "CODE", "SURVIVES", "CODED", "WAITING", "SAVED")
-        print_table(header, list(map(_row, visible_codes)), right="CODED WAITING SAVED")
+        print_table(header, list(map(_table_row, visible_codes)), right="CODED WAITING SAVED")
     if hidden_count := len(active_codes) - len(visible_codes):
         print_text(
             f"{format_count(hidden_count, 'more bucket has', 'more buckets have')} "
             "a scheme (--all)."
         )
-    if sentence := unfinished_fragments(codes):
+    if sentence := describe_pending_fragments(codes):
         print_text(sentence)
 
 
 def code_facts(code: Json) -> list[tuple[str, str]]:
     """Return (label, value) pairs for a bucket's scheme and sizes."""
-    return [("code", code_name(code)), *(_sizes(code).items() if code["in_use"] != "off" else ())]
+    return [
+        ("code", format_code(code)),
+        *(_format_sizes(code).items() if code["in_use"] != "off" else ()),
+    ]
 
 
-def _row(code: Json) -> tuple[str, ...]:
+def _table_row(code: Json) -> tuple[str, ...]:
     survives = format_count(code["survives"], "node")
-    return code["bucket"], code_name(code), survives, *_sizes(code).values()
+    return code["bucket"], format_code(code), survives, *_format_sizes(code).values()
 
 
-def _sizes(code: Json) -> dict[str, str]:
+def _format_sizes(code: Json) -> dict[str, str]:
     approx_sign = "" if code["exact"] else "~"
-    sizes = {name: approx_sign + size(code[f"{name}_bytes"]) for name in ("coded", "waiting")}
-    savings = "-" * (code["saved_bytes"] < 0) + size(abs(code["saved_bytes"]))
+    sizes = {
+        name: approx_sign + render_size(code[f"{name}_bytes"]) for name in ("coded", "waiting")
+    }
+    savings = "-" * (code["saved_bytes"] < 0) + render_size(abs(code["saved_bytes"]))
     return sizes | {"saved": (approx_sign if code.get("saved_exact", True) else "~") + savings}
 
 
-def unfinished_fragments(codes: Sequence[Json], *, with_reason: bool = True) -> str:
+def describe_pending_fragments(codes: Sequence[Json], *, with_reason: bool = True) -> str:
     """Return a message if erasure-coded files may still lack fragments, or ""."""
     if not (pending_codes := [code for code in codes if code["checking"]]):
         return ""
-    buckets = names([code["bucket"] for code in pending_codes])
+    buckets = render_names([code["bucket"] for code in pending_codes])
     reason = pending_codes[0]["waits_for"] if with_reason else ""
     return f"Fragments in {buckets} are still being checked, rebuilt or moved. {reason}".strip()
 
@@ -166,13 +173,16 @@ def print_fragments(versions: Sequence[Json]) -> None:
     """Print a summary and a table of fragments for each large version of a file."""
     for version in versions:
         if version["says"]:
-            print_text(version["says"], start=f"{version['id']}: " if len(versions) > 1 else "")
-        rows = [(_name(f), f["member"], _STATES[f["state"]]) for f in version["fragments"]]
+            print_text(version["says"], prefix=f"{version['id']}: " if len(versions) > 1 else "")
+        rows = [
+            (_fragment_label(f), f["member"], _STATE_LABELS[f["state"]])
+            for f in version["fragments"]
+        ]
         if rows:
             print_table(("FRAGMENT", "NODE", "STATE"), rows)
 
 
-def _name(fragment: Json) -> str:
+def _fragment_label(fragment: Json) -> str:
     k = fragment["k"]
     index = fragment["index"]
     if k == 1:

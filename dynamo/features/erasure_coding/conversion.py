@@ -11,8 +11,8 @@ from functools import partial
 
 import attrs
 
-from dynamo.features.erasure_coding.holder_client import Verdict, wait_for
-from dynamo.features.erasure_coding.low_space_conversion import convert
+from dynamo.features.erasure_coding.holder_client import Verdict, blocked_verdict
+from dynamo.features.erasure_coding.low_space_conversion import convert_files
 from dynamo.features.erasure_coding.messages import CodedFile
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import large_versions
@@ -23,7 +23,7 @@ from dynamo.features.erasure_coding.scanner import (
     ScanningTask,
     read_page,
     read_versions,
-    worst,
+    worst_verdict,
 )
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.membership.cluster_clock import AgreedClock
@@ -47,7 +47,7 @@ class Conversion(ScanningTask):
     totals: dict[bytes, Counter[str]] = attrs.field(factory=dict, init=False)
     """The `coded`, `stored` and `waiting` bytes of each completely scanned bucket."""
 
-    _counted: dict[bytes, Counter[str]] = attrs.field(factory=dict, init=False)
+    _partial_totals: dict[bytes, Counter[str]] = attrs.field(factory=dict, init=False)
     """Partial totals of the scans in progress."""
 
     _is_freeing: bool = attrs.field(default=False, init=False)
@@ -61,21 +61,21 @@ class Conversion(ScanningTask):
             return
         totals = [self.totals.get(plan.bucket_id)]
         if scan.cursor is not None and key < scan.cursor:
-            totals.append(self._counted[plan.bucket_id])
+            totals.append(self._partial_totals[plan.bucket_id])
         for total in totals:
             if total is not None:
-                total.update(_count(scan.plan, new_versions))
-                total.subtract(_count(scan.plan, large_versions(key, old)))
+                total.update(_count_bytes(scan.plan, new_versions))
+                total.subtract(_count_bytes(scan.plan, large_versions(key, old)))
         self.queue.discard((plan.bucket_id, key))
         self.retries.pop((plan.bucket_id, key), None)
-        self._schedule(plan, key, new_versions)
+        self._schedule_encoding(plan, key, new_versions)
 
     def scans_first(self) -> bool:
         return True  # The status needs the totals early.
 
     def begin_scan(self, scan: BucketScan) -> None:
         super().begin_scan(scan)
-        self._counted[scan.plan.bucket_id] = Counter()
+        self._partial_totals[scan.plan.bucket_id] = Counter()
 
     def save_scans(self) -> dict[bytes, SavedScan]:
         return {} if self._is_freeing else super().save_scans()
@@ -83,19 +83,19 @@ class Conversion(ScanningTask):
     async def scan_page(self, scan: BucketScan, start: bytes) -> bytes | None:
         records = self.plans.records
         plan = scan.plan
-        await records.load_range(plan.bucket_id, start, PAGE_ROWS)
+        await records.preload_range(plan.bucket_id, start, PAGE_ROWS)
         # Reading in a commit job orders the page with the changes that `record_changed` counts.
         page, next_key = await records.submit(
             lambda txn, _: read_page(txn, plan.bucket_id, start), frees_space=True
         )
         for key, versions in page:
-            self._counted[plan.bucket_id].update(_count(plan, versions))
-            self._schedule(plan, key, versions)
+            self._partial_totals[plan.bucket_id].update(_count_bytes(plan, versions))
+            self._schedule_encoding(plan, key, versions)
         if next_key is None:
-            self.totals[plan.bucket_id] = self._counted.pop(plan.bucket_id)
+            self.totals[plan.bucket_id] = self._partial_totals.pop(plan.bucket_id)
         return next_key
 
-    async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
+    async def process_batch(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
         plans = self.plans
         protocol = self.plans.view.protocol
         keys = [key for key in keys if plan.k > 1 and plans.view.name in plans.owners(plan, key)]
@@ -120,17 +120,17 @@ class Conversion(ScanningTask):
             due_versions += [
                 (key, v) for v in versions if not v.coded and _due_ms(plan, v) <= now_ms
             ]
-            self._schedule(plan, key, [v for v in versions if _due_ms(plan, v) > now_ms])
-        return verdicts | await self._code(plan, due_versions)
+            self._schedule_encoding(plan, key, [v for v in versions if _due_ms(plan, v) > now_ms])
+        return verdicts | await self._encode_versions(plan, due_versions)
 
     def _find_blocker(self, plan: CodePlan, key: bytes) -> Verdict | None:
         """Return why a key cannot be encoded now (a holder is down or joining), or None."""
         holders = plan.holders(key)
-        if down_holders := self.plans.down(holders):
-            return wait_for(down_holders)
+        if down_holders := self.plans.down_members(holders):
+            return blocked_verdict(down_holders)
         return None if self.plans.are_members(holders) else Verdict("away", "The ring is changing.")
 
-    async def _code(
+    async def _encode_versions(
         self, plan: CodePlan, due_versions: list[tuple[bytes, Version]]
     ) -> dict[bytes, Verdict]:
         """Have the holders build these versions' fragments, and free the confirmed replicas."""
@@ -138,7 +138,7 @@ class Conversion(ScanningTask):
         verdicts: dict[bytes, list[Verdict]] = {}
         confirmed_ids: dict[bytes, list[str]] = {}
         for (key, version), verdict in zip(
-            due_versions, await convert(self.client, plan, files), strict=True
+            due_versions, await convert_files(self.client, plan, files), strict=True
         ):
             verdicts.setdefault(key, []).append(verdict)
             if verdict.outcome == "kept":
@@ -147,25 +147,25 @@ class Conversion(ScanningTask):
             return {}  # The placement change triggers a scan, which finds them again.
         if confirmed_ids:
             self._is_freeing = True
-            job = partial(_mark_all, plan.bucket_id, confirmed_ids)
+            job = partial(_mark_versions_coded, plan.bucket_id, confirmed_ids)
             for key, old, new in await self.plans.records.submit(job, frees_space=True):
                 self.record_changed(plan, key, old, new)
             self._is_freeing = False
-        return {key: worst(key_verdicts) for key, key_verdicts in verdicts.items()}
+        return {key: worst_verdict(key_verdicts) for key, key_verdicts in verdicts.items()}
 
-    def _schedule(self, plan: CodePlan, key: bytes, versions: Iterable[Version]) -> None:
+    def _schedule_encoding(self, plan: CodePlan, key: bytes, versions: Iterable[Version]) -> None:
         """Queue a key for the time when its oldest replicated version is due for encoding."""
         due_times_ms = [_due_ms(plan, version) for version in versions if not version.coded]
         if due_times_ms and plan.k > 1:
             delay_s = (min(due_times_ms) + 1 - self.agreed_clock.wall_ms()) / 1000
-            self.add((plan.bucket_id, key), self.clock.seconds() + delay_s)
+            self.enqueue((plan.bucket_id, key), self.clock.seconds() + delay_s)
 
 
 def _due_ms(plan: CodePlan, version: Version) -> int:
     return wall_ms_of(version.stamp) + 1000 * plan.setting.after_s
 
 
-def _count(plan: CodePlan, versions: Iterable[Version]) -> Counter[str]:
+def _count_bytes(plan: CodePlan, versions: Iterable[Version]) -> Counter[str]:
     total = Counter[str]()
     for version in versions:
         total["coded" if version.coded else "waiting"] += version.size
@@ -173,7 +173,7 @@ def _count(plan: CodePlan, versions: Iterable[Version]) -> Counter[str]:
     return total
 
 
-def _mark_all(
+def _mark_versions_coded(
     bucket_id: bytes, version_ids: dict[bytes, list[str]], txn: Transaction, effects: CommitEffects
 ) -> list[tuple[bytes, Record, Record]]:
     return [

@@ -8,23 +8,23 @@ from contextlib import suppress
 import attrs
 
 from dynamo.errors import MissingChunks
-from dynamo.features.erasure_coding.reader import FragmentReader, Readers, RecentChunks
+from dynamo.features.erasure_coding.reader import FragmentReader, ReaderContext, RecentChunks
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import K_MAX
-from dynamo.features.erasure_coding.rules.tail_split import STRIPES_MAX, locate
-from dynamo.kernel.coordinator.bodies.downloads import SILENT_S, ChunkOrigin
+from dynamo.features.erasure_coding.rules.tail_split import STRIPES_MAX, locate_pieces
+from dynamo.kernel.coordinator.bodies.downloads import CHUNK_HEDGE_DELAY_S, ChunkOrigin
 from dynamo.kernel.model.chunk_spans import ChunkSpan
 from dynamo.kernel.model.formats.fragments import Cut
 from dynamo.kernel.model.record import RecordId, Version
 from dynamo.kernel.quorum.poll import HedgedRequest
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
 
 @attrs.define(eq=False)
 class CodedDownloads:
     """Chooses replicas or fragments as a download's source. Implements `CodedFiles`."""
 
-    readers: Readers
+    readers: ReaderContext
     recent: RecentChunks | None = None
     is_in_place: Callable[[CodePlan], bool] = lambda plan: False
     """Returns True if no local fragment is misplaced, which suggests that none is elsewhere."""
@@ -33,15 +33,15 @@ class CodedDownloads:
         self, record_id: RecordId, version: Version, copies: ChunkOrigin
     ) -> tuple[ChunkOrigin, Sequence[str]]:
         plans = self.readers.plans
-        if not (version.coded or record_id[0] in plans.watched):
+        if not (version.coded or record_id[0] in plans.watched_buckets):
             return copies, ()
         reader = FragmentReader(self.readers, record_id, self.recent)
-        plan = plans.of(record_id[0])
+        plan = plans.plan_for(record_id[0])
         if not version.coded or plan is None:
-            return _Replicas(copies, reader, None), ()
+            return _ReplicaOrigin(copies, reader, None), ()
         holders = list(plan.holders(record_id[1]))
         is_in_place = self.is_in_place(plan)
-        lease_holders = holders if is_in_place else plans.near(*record_id)
+        lease_holders = holders if is_in_place else plans.likely_holders(*record_id)
         chunk_count = -(-version.size // version.chunk_size)
         cut_search = None
         if chunk_count <= STRIPES_MAX * K_MAX:
@@ -50,9 +50,11 @@ class CodedDownloads:
                 reader, healthy_holders[0] if healthy_holders and is_in_place else None
             )
         if plan.k == 1:
-            return _Replicas(copies, reader, cut_search), lease_holders
+            return _ReplicaOrigin(copies, reader, cut_search), lease_holders
         last_stripe = (chunk_count - 1) // plan.k * plan.k
-        return _Fragments(copies, reader, cut_search, holders[: plan.k], last_stripe), lease_holders
+        return _FragmentOrigin(
+            copies, reader, cut_search, holders[: plan.k], last_stripe
+        ), lease_holders
 
 
 @attrs.frozen
@@ -70,14 +72,14 @@ class _CutSearch:
 
 
 @attrs.define(eq=False)
-class _Replicas:
+class _ReplicaOrigin:
     """Reads replicas, and falls back to fragments if the file has been encoded meanwhile."""
 
     copies: ChunkOrigin
     """The replica source. It also finds freed chunks that a download lease still pins."""
 
     reader: FragmentReader
-    cuts: _CutSearch | None
+    cut_search: _CutSearch | None
     """Finds out whether the last stripe is split into smaller chunks. None if it cannot be."""
 
     async def fetch(self, span: ChunkSpan) -> bytes:
@@ -85,21 +87,23 @@ class _Replicas:
             return await self.copies.fetch(span)
         return (await self.reader.fetch(span.digest))[span.start : span.stop]
 
-    async def fetch_whole(self, digest: bytes) -> bytes:
+    async def fetch_chunk(self, digest: bytes) -> bytes:
         with suppress(MissingChunks):
-            return await self.copies.fetch_whole(digest)
+            return await self.copies.fetch_chunk(digest)
         return await self.reader.fetch(digest)
 
     async def find_pieces(self, digests: Sequence[bytes]) -> Mapping[bytes, Sequence[bytes]]:
         pieces: dict[bytes, list[bytes]] = {}
-        for cut in await self.cuts.find(digests[0]) if self.cuts and digests else ():
+        for cut in await self.cut_search.find(digests[0]) if self.cut_search and digests else ():
             for digest in filter(digests.__contains__, cut.chunks):
-                pieces.setdefault(digest, []).extend(span.digest for span in locate(cut, digest))
+                pieces.setdefault(digest, []).extend(
+                    span.digest for span in locate_pieces(cut, digest)
+                )
         return pieces
 
 
 @attrs.define(eq=False)
-class _Fragments(_Replicas):
+class _FragmentOrigin(_ReplicaOrigin):
     """Reads directly from the planned holders, and searches other members only after a miss."""
 
     holders: Sequence[str]
@@ -111,28 +115,28 @@ class _Fragments(_Replicas):
     _has_missed: bool = False
 
     async def fetch(self, span: ChunkSpan) -> bytes:
-        if not self._has_missed and (data := await self._ask_holders(span)) is not None:
+        if not self._has_missed and (data := await self._read_from_holders(span)) is not None:
             return data
         self._has_missed = True
-        return (await self.fetch_whole(span.digest))[span.start : span.stop]
+        return (await self.fetch_chunk(span.digest))[span.start : span.stop]
 
-    async def fetch_whole(self, digest: bytes) -> bytes:
+    async def fetch_chunk(self, digest: bytes) -> bytes:
         with suppress(MissingChunks):
             return await self.reader.fetch(digest)
-        return await self.copies.fetch_whole(digest)
+        return await self.copies.fetch_chunk(digest)
 
-    async def _ask_holders(self, span: ChunkSpan) -> bytes | None:
+    async def _read_from_holders(self, span: ChunkSpan) -> bytes | None:
         """Read a span from its planned holders. Return None on failure."""
         is_last = span.number >= self.last_stripe
-        for cut in await self.cuts.find(span.digest) if self.cuts and is_last else ():
+        for cut in await self.cut_search.find(span.digest) if self.cut_search and is_last else ():
             if span.digest in cut.chunks:
-                spans = locate(cut, span.digest, span.start, span.stop)
-                pieces = await all_results(map(self._ask_holder, spans))
+                spans = locate_pieces(cut, span.digest, span.start, span.stop)
+                pieces = await gather_results(map(self._read_from_holder, spans))
                 return None if None in pieces else b"".join(filter(None, pieces))
-        return await self._ask_holder(span)
+        return await self._read_from_holder(span)
 
-    async def _ask_holder(self, span: ChunkSpan) -> bytes | None:
-        context = self.reader.shared
+    async def _read_from_holder(self, span: ChunkSpan) -> bytes | None:
+        context = self.reader.context
         name = self.holders[span.number % len(self.holders)]
         view = context.plans.view
         stop = span.stop
@@ -140,10 +144,10 @@ class _Fragments(_Replicas):
             return None
         read_chunk = view.replica(name).read_chunk
         request = HedgedRequest(
-            lambda _: read_chunk(span.digest, span.start, stop), [name], 1, context.silence
+            lambda _: read_chunk(span.digest, span.start, stop), [name], 1, context.hedge_timeouts
         )
-        await request.start(SILENT_S)
-        if request.open:
+        await request.start(CHUNK_HEDGE_DELAY_S)
+        if request.pending:
             self.reader.avoid(name)
-        data = request.answers.get(name)
+        data = request.responses.get(name)
         return data if data is not None and len(data) == span.stop - span.start else None

@@ -7,13 +7,13 @@ from collections.abc import Mapping
 
 import attrs
 
-from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast, Free, shares_of
+from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast, MemberSpace, shares_of
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.status import CodeStatus
 from dynamo.kernel.redundancy.service import Redundancy
 from dynamo.ops.capacity.store import usable_bytes
 from dynamo.ops.erasure_coding_forecasts import CodeForecasts
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.worker_threads import Executor
 
 
 @attrs.define(eq=False)
@@ -21,11 +21,11 @@ class Forecasts(CodeForecasts):
     """Builds forecasts from the current cluster status."""
 
     status: CodeStatus
-    in_thread: Run
+    in_thread: Executor
     redundancy: Redundancy
 
     async def forecast(self) -> CodedFilesForecast | None:
-        if not (plans := self._plans()):
+        if not (plans := self._watched_plans()):
             return None
         totals = await self.status.totals(plans, measures=False)
         grades = (await self.redundancy.survey()).coded_buckets
@@ -38,24 +38,24 @@ class Forecasts(CodeForecasts):
         owned_bytes = Counter[str]()
         for plan in plans:
             total = totals[plan.bucket_id]
-            if total.coded or not total.is_exact:  # An unresponsive member may own some.
-                sizes[plan] = total.coded
-            owned_bytes.update(total.owned)
+            if total.coded_bytes or not total.is_exact:  # An unresponsive member may own some.
+                sizes[plan] = total.coded_bytes
+            owned_bytes.update(total.owned_bytes)
         free_space = {
-            member.name: Free(member.disk.id or member.name, usable_bytes(member.disk))
+            member.name: MemberSpace(member.disk.id or member.name, usable_bytes(member.disk))
             for member in self.status.plans.view.members()
             if member.disk is not None
         }
         return CodedFilesForecast(sizes, owned_bytes, verified_spare, free_space)
 
     async def shares(self) -> Mapping[str, Mapping[str, float]]:
-        plans_by_code = {plan.in_use: plan for plan in self._plans() if plan.k > 1}
+        plans_by_code = {plan.in_use: plan for plan in self._watched_plans() if plan.k > 1}
         if not plans_by_code:
             return {}
         return await self.in_thread(
             lambda: {c: shares_of(plans_by_code[c]) for c in sorted(plans_by_code)}
         )
 
-    def _plans(self) -> list[CodePlan]:
+    def _watched_plans(self) -> list[CodePlan]:
         plans = self.status.plans
-        return list(filter(None, map(plans.of, plans.watched)))
+        return list(filter(None, map(plans.plan_for, plans.watched_buckets)))

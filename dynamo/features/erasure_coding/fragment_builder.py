@@ -15,39 +15,39 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError, MissingChunks, NotReady, Overloaded, StorageFull
-from dynamo.features.erasure_coding.reader import FileLost, FragmentReader, Readers
+from dynamo.features.erasure_coding.reader import FileLost, FragmentReader, ReaderContext
 from dynamo.features.erasure_coding.rules.placement import CodePlan
-from dynamo.features.erasure_coding.stripes import StripeChunk, Stripes
+from dynamo.features.erasure_coding.stripes import StripeChunk, StripeCoder
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.quorum.poll import ScatterGather
 from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import fragment_rows
-from dynamo.kernel.storage.records.chunk_pins import OWN_WORK
+from dynamo.kernel.storage.records.chunk_pins import INTERNAL_UPLOAD_PREFIX
 from dynamo.kernel.storage.records.chunk_references import require_chunks
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.protocol import CODED_FILES
 from dynamo.runtime.locks import Lock, Semaphore
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
-BUILDS_AT_ONCE = 4
-STRIPES_AT_ONCE = 4
+CONCURRENT_BUILDS = 4
+CONCURRENT_STRIPES = 4
 """Stripes that one build processes concurrently."""
 
 BUILDS_MAX = 256
 """The limit on unfinished builds. Further files are retried later."""
 
-IDLE_S = 60.0
+IDLE_TIMEOUT_S = 60.0
 """Seconds without a request after which a build is aborted."""
 
-FULL_S = 10.0
+DISK_FULL_BACKOFF_S = 10.0
 """Seconds for which new builds are rejected after a disk-full error."""
 
 
 @attrs.define(eq=False)
-class Build:
+class FragmentBuild:
     """A fragment under construction."""
 
     plan: CodePlan
@@ -56,51 +56,51 @@ class Build:
     """The target fragment, still without parity digests and tail split."""
 
     reader: FragmentReader
-    upload: bytes
+    upload_id: bytes
     """The upload id that pins the written chunks."""
 
     uses_reserve: bool = False
     """True if the build may use the disk reserve, because it replaces data on this disk."""
 
-    asked_at: float = 0.0
-    made: list[StripeChunk] = attrs.field(factory=list)
+    requested_at: float = 0.0
+    stripe_chunks: list[StripeChunk] = attrs.field(factory=list)
     """The finished stripes, without their data."""
 
-    written: list[bytes] = attrs.field(factory=list)
+    pinned_digests: list[bytes] = attrs.field(factory=list)
     """The digests of the pinned chunks."""
 
     error: DynamoError | None = None
     """The error that interrupted the latest work on this build, if any."""
 
-    is_over: bool = False
+    has_ended: bool = False
     is_stored: bool = False
-    turn: Lock = attrs.field(factory=Lock)
+    lock: Lock = attrs.field(factory=Lock)
 
     @property
     def is_complete(self) -> bool:
-        return len(self.made) >= self.fragment.stripes
+        return len(self.stripe_chunks) >= self.fragment.stripes
 
 
 @attrs.define(eq=False)
-class Builder:
+class FragmentBuilder:
     """Runs this member's fragment builds."""
 
-    readers: Readers
-    stripes: Stripes
+    readers: ReaderContext
+    stripes: StripeCoder
     records: RecordStore
     local: LocalReplica
-    builds: dict[bytes, Build] = attrs.field(factory=dict)
+    builds: dict[bytes, FragmentBuild] = attrs.field(factory=dict)
     """Unfinished builds by fragment row key."""
 
-    watchers: list[Callable[[Build], None]] = attrs.field(factory=list)
+    watchers: list[Callable[[FragmentBuild], None]] = attrs.field(factory=list)
     """Called when a build's row has been committed."""
 
-    built: int = 0
+    built_count: int = 0
     is_full: bool = False
     """True from a disk-full error until the next fragment is stored."""
 
-    _slots: Semaphore = attrs.field(factory=lambda: Semaphore(BUILDS_AT_ONCE))
-    _begun: int = 0
+    _slots: Semaphore = attrs.field(factory=lambda: Semaphore(CONCURRENT_BUILDS))
+    _started_count: int = 0
     _full_until: dict[bool, float] = attrs.field(factory=dict)
     """When builds may resume after a disk-full error, for those with and without the reserve."""
 
@@ -108,21 +108,23 @@ class Builder:
         """Return True if the disk recently rejected a build as full, for example under a quota."""
         return self.readers.clock.seconds() < self._full_until.get(uses_reserve, -inf) + grace_s
 
-    def begin(
+    def start_build(
         self, plan: CodePlan, row: bytes, fragment: Fragment, *, uses_reserve: bool = False
-    ) -> Build:
+    ) -> FragmentBuild:
         """Return a new build. Raises `StorageFull` and `NotReady`."""
         if self.was_refused(uses_reserve=uses_reserve):
             raise StorageFull(f"The disk of {self.readers.plans.view.name} is full.")
         if len(self.builds) >= BUILDS_MAX:
             raise NotReady(f"{self.readers.plans.view.name} is busy with other fragments.")
-        self._begun += 1
+        self._started_count += 1
         reader = FragmentReader(self.readers, (plan.bucket_id, fragment.key))
-        upload_id = OWN_WORK + b"%d" % self._begun
-        build = self.builds[row] = Build(plan, row, fragment, reader, upload_id, uses_reserve)
+        upload_id = INTERNAL_UPLOAD_PREFIX + b"%d" % self._started_count
+        build = self.builds[row] = FragmentBuild(
+            plan, row, fragment, reader, upload_id, uses_reserve
+        )
         return build
 
-    async def advance(self, builds: Sequence[Build], slice_s: float) -> None:
+    async def advance(self, builds: Sequence[FragmentBuild], slice_s: float) -> None:
         """Work on builds for one time slice, then commit all complete ones together.
 
         A commit costs the same syncs for any number of fragments. So the rest of the slice is spent
@@ -130,40 +132,40 @@ class Builder:
         """
         clock = self.readers.clock
         deadline = clock.seconds() + slice_s
-        writes, other_builds, commits = (Poll[bytes, None](clock) for _ in range(3))
+        writes, other_builds, commits = (ScatterGather[bytes, None](clock) for _ in range(3))
         for build in dict.fromkeys(builds):
-            build.asked_at = clock.seconds()
-            writes.ask(build.row, Deferred.fromCoroutine(self._write_chunks(build, deadline)))
+            build.requested_at = clock.seconds()
+            writes.track(build.row, Deferred.fromCoroutine(self._write_chunks(build, deadline)))
         await writes.wait(slice_s)
         if not any(build.is_complete for build in builds):
             return
         for build in list(self.builds.values()):
-            other_builds.ask(build.row, build.turn.run(lambda: None))
+            other_builds.track(build.row, build.lock.run(lambda: None))
         await other_builds.wait(max(deadline - clock.seconds(), 0))
         for build in [build for build in self.builds.values() if build.is_complete]:
-            commits.ask(build.row, Deferred.fromCoroutine(self._finish(build)))
+            commits.track(build.row, Deferred.fromCoroutine(self._finish_build(build)))
         await commits.wait(slice_s)
 
-    async def _write_chunks(self, build: Build, deadline: float) -> None:
-        async with build.turn, self._slots:
+    async def _write_chunks(self, build: FragmentBuild, deadline: float) -> None:
+        async with build.lock, self._slots:
             with self._recording_errors(build):
                 while (
-                    not (build.is_over or build.is_complete)
+                    not (build.has_ended or build.is_complete)
                     and self.readers.clock.seconds() < deadline
                 ):
                     build.error = None
-                    await self._make_next(build)
-            if not build.made:
-                self._end(build)
+                    await self._build_next_stripes(build)
+            if not build.stripe_chunks:
+                self._end_build(build)
 
-    async def _finish(self, build: Build) -> None:
-        async with build.turn:
-            if not build.is_over:
+    async def _finish_build(self, build: FragmentBuild) -> None:
+        async with build.lock:
+            if not build.has_ended:
                 with self._recording_errors(build):
-                    await self._store(build)
+                    await self._commit_fragment(build)
 
     @contextmanager
-    def _recording_errors(self, build: Build) -> Iterator[None]:
+    def _recording_errors(self, build: FragmentBuild) -> Iterator[None]:
         """Record a build's error, and abort it unless an input was temporarily unavailable."""
         try:
             yield
@@ -171,53 +173,59 @@ class Builder:
             build.error = error
             if isinstance(error, StorageFull):
                 self.is_full = True
-                self._full_until[build.uses_reserve] = self.readers.clock.seconds() + FULL_S
+                self._full_until[build.uses_reserve] = (
+                    self.readers.clock.seconds() + DISK_FULL_BACKOFF_S
+                )
             is_transient = isinstance(error, MissingChunks | Overloaded)
             if build.is_complete or isinstance(error, FileLost) or not is_transient:
-                self._end(build)
+                self._end_build(build)
 
-    def drop_unwanted(self) -> None:
+    def abort_stale_builds(self) -> None:
         """Abort idle builds, and those whose fragment now belongs on another member."""
-        idle_cutoff = self.readers.clock.seconds() - IDLE_S
+        idle_cutoff = self.readers.clock.seconds() - IDLE_TIMEOUT_S
         plans = self.readers.plans
         for build in list(self.builds.values()):
-            plan = plans.of(build.plan.bucket_id)
+            plan = plans.plan_for(build.plan.bucket_id)
             fragment = build.fragment
             is_own = plan is not None and plan.is_own(
                 plans.view.name, fragment.key, fragment.k, fragment.index
             )
-            if not build.turn.locked and (build.asked_at < idle_cutoff or not is_own):
-                self._end(build)
+            if not build.lock.locked and (build.requested_at < idle_cutoff or not is_own):
+                self._end_build(build)
 
-    async def _make_next(self, build: Build) -> None:
-        stripe_numbers = range(len(build.made), build.fragment.stripes)[:STRIPES_AT_ONCE]
-        build.made += await all_results(self._make(build, number) for number in stripe_numbers)
+    async def _build_next_stripes(self, build: FragmentBuild) -> None:
+        stripe_numbers = range(len(build.stripe_chunks), build.fragment.stripes)[
+            :CONCURRENT_STRIPES
+        ]
+        build.stripe_chunks += await gather_results(
+            self._build_stripe(build, number) for number in stripe_numbers
+        )
 
-    async def _make(self, build: Build, number: int) -> StripeChunk:
+    async def _build_stripe(self, build: FragmentBuild, number: int) -> StripeChunk:
         """Compute or fetch the fragment's chunk of one stripe, and write it to disk."""
         view = self.readers.plans.view
-        chunk = await self.stripes.make(build.reader, build.fragment, number)
+        chunk = await self.stripes.make_chunk(build.reader, build.fragment, number)
         if chunk.data:
-            build.written.append(chunk.digest)
+            build.pinned_digests.append(chunk.digest)
             with view.transfers.hold(len(chunk.data)):
                 await self.local.write_chunk(
                     chunk.digest,
                     chunk.data,
-                    build.upload,
+                    build.upload_id,
                     is_verified=True,
                     uses_reserve=build.uses_reserve,
                 )
         return chunk._replace(data=b"")
 
-    async def _store(self, build: Build) -> None:
+    async def _commit_fragment(self, build: FragmentBuild) -> None:
         """Commit the row of a fragment whose chunks are all on this disk."""
         plan = build.plan
         plans = self.readers.plans
-        fragment = replace(build.fragment, cut=build.made[-1].cut)
+        fragment = replace(build.fragment, cut=build.stripe_chunks[-1].cut)
         if fragment.index >= fragment.k:
-            sizes = tuple([size for chunk in build.made for size in chunk.sizes])
+            sizes = tuple([size for chunk in build.stripe_chunks for size in chunk.sizes])
             fragment = replace(
-                fragment, parity=tuple([chunk.digest for chunk in build.made]), sizes=sizes
+                fragment, parity=tuple([chunk.digest for chunk in build.stripe_chunks]), sizes=sizes
             )
         record = fragment.as_record()
 
@@ -227,26 +235,28 @@ class Builder:
 
         await plans.view.protocol.raise_oldest(CODED_FILES)
         if build.uses_reserve:
-            await self.records.flushes.wait(fragment.own_chunks)
+            await self.records.flush_queue.wait(fragment.own_chunks)
             await self.records.submit(job, frees_space=True)
         else:
             await self.records.submit_versions(
                 (plan.bucket_id, fragment.key), record.versions, [], job
             )
-        self.built += 1
-        self.records.free(self.records.uses.end_upload(build.written, build.upload))
-        build.written = []
+        self.built_count += 1
+        self.records.free_chunks(
+            self.records.pins.end_upload(build.pinned_digests, build.upload_id)
+        )
+        build.pinned_digests = []
         build.is_stored = True
         self.is_full = False
-        self._end(build)
+        self._end_build(build)
         for watcher in self.watchers:
             watcher(build)
 
-    def _end(self, build: Build) -> None:
+    def _end_build(self, build: FragmentBuild) -> None:
         """Remove a build, and free its uncommitted chunks."""
-        build.is_over = True
+        build.has_ended = True
         if self.builds.get(build.row) is build:
             del self.builds[build.row]
-        self.records.uses.end_upload(build.written, build.upload)
-        self.records.free(build.written)
-        build.written = []
+        self.records.pins.end_upload(build.pinned_digests, build.upload_id)
+        self.records.free_chunks(build.pinned_digests)
+        build.pinned_digests = []

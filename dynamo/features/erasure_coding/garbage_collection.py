@@ -20,7 +20,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError, NotReady, Overloaded
 from dynamo.features.erasure_coding.chunk_lookup import find_rows
-from dynamo.features.erasure_coding.holder_client import CHUNKS_AT_ONCE
+from dynamo.features.erasure_coding.holder_client import BATCH_CHUNKS_MAX
 from dynamo.features.erasure_coding.messages import (
     BucketsFreed,
     Content,
@@ -29,10 +29,10 @@ from dynamo.features.erasure_coding.messages import (
     NameFragments,
     YesReply,
 )
-from dynamo.features.erasure_coding.plans import Plans
+from dynamo.features.erasure_coding.plans import PlanRegistry
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import large_versions
-from dynamo.features.erasure_coding.scanner import QUEUE_MAX, REST_S
+from dynamo.features.erasure_coding.scanner import IDLE_POLL_S, QUEUE_MAX
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.record import Record
@@ -43,7 +43,7 @@ from dynamo.kernel.storage.records import fragment_rows, proposal_rows, record_r
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.wire.control_messages import TombstoneCheckReply
 from dynamo.kernel.wire.protocol import FULL_CLUSTERS
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
 BATCH = 128
 """Candidates per purge round."""
@@ -58,7 +58,7 @@ class FragmentCollector(Task):
     name = "freeing"
     wakes_on = ("ring",)
 
-    plans: Plans
+    plans: PlanRegistry
     rounds: PurgeRounds
     responder: TombstoneResponder
     reminders: MutableMapping[Content, None]
@@ -72,46 +72,47 @@ class FragmentCollector(Task):
     """Files whose fragments may be garbage, because no local version references them. The value is
     a sequence number, which reveals whether a file was added again during a purge round."""
 
-    freed: int = attrs.field(default=0, init=False)
+    freed_count: int = attrs.field(default=0, init=False)
     _failure: str = attrs.field(default="", init=False)
-    _added: int = attrs.field(default=0, init=False)
-    _unneeded: set[bytes] = attrs.field(factory=set, init=False)
+    _sequence: int = attrs.field(default=0, init=False)
+    _drained_buckets: set[bytes] = attrs.field(factory=set, init=False)
     """Deleted buckets of which no member has a record."""
 
     def __attrs_post_init__(self) -> None:
         self.idle_s = POLL_S  # Poll until the first step has seen the buckets.
-        self.plans.watchers.append(self._stay_awake)
+        self.plans.watchers.append(self._resume_polling)
 
-    def _stay_awake(self) -> None:
+    def _resume_polling(self) -> None:
         self.idle_s = POLL_S
         self.wake()
 
     def progress(self) -> tuple[int, int]:
-        return self.freed, len(self.candidates)
+        return self.freed_count, len(self.candidates)
 
-    def why_failing(self) -> str:
+    def failure_reason(self) -> str:
         return self._failure
 
-    def why_waiting(self) -> str:
+    def wait_reason(self) -> str:
         """Return why fragments of deleted files or buckets cannot be freed, as a clause, or ""."""
         records = self.plans.records
         deleted_buckets = filter(
-            records.buckets.gone.includes, self.plans.watched.keys() - self._unneeded
+            records.buckets.purged.includes,
+            self.plans.watched_buckets.keys() - self._drained_buckets,
         )
         if any(
-            any(fragment_rows.rows_under(records.engine.view(), bucket_id))
+            any(fragment_rows.scan_row_keys(records.engine.view(), bucket_id))
             for bucket_id in deleted_buckets
         ) and (
-            reason := self.rounds.why_waiting(self.plans.all_members(), needs_steady_ring=False)
+            reason := self.rounds.wait_reason(self.plans.all_members(), needs_steady_ring=False)
         ):
             return reason
-        return self._why_no_round(self.rounds.names()) if self.candidates else ""
+        return self._round_blocker(self.rounds.participants()) if self.candidates else ""
 
-    def _why_no_round(self, members: list[str]) -> str:
+    def _round_blocker(self, members: list[str]) -> str:
         if self._skips_member(members) and self.candidates.keys().isdisjoint(self.superseded):
             return "the removal must end first, because the removed node may still need them"
         is_mixed = not self.plans.view.protocol.all_support(FULL_CLUSTERS)
-        return self.rounds.why_waiting(members, needs_steady_ring=is_mixed)
+        return self.rounds.wait_reason(members, needs_steady_ring=is_mixed)
 
     def _skips_member(self, members: list[str]) -> bool:
         return not set(members).issuperset(self.plans.view.layout.removed)
@@ -128,13 +129,13 @@ class FragmentCollector(Task):
             if new.context.get(version.actor, 0) >= version.counter:
                 self.superseded[content] = None
                 self.reminders[content] = None
-            if self._leads(plan.bucket_id, key):
+            if self._is_purge_leader(plan.bucket_id, key):
                 self._add_candidate(content)
 
     async def receive_report(self, op: NameFragments) -> YesReply:
         """Queue the fragments that a holder reports for purging, unless a local version uses
         them."""
-        if not all(self._leads(bucket_id, key) for bucket_id, key, _ in op.contents):
+        if not all(self._is_purge_leader(bucket_id, key) for bucket_id, key, _ in op.contents):
             raise NotReady(f"{self.plans.view.name} has a different ring or bucket list.")
         self.superseded.update(dict.fromkeys(op.superseded))
         for content in await self._find_unreferenced(list(op.contents)):
@@ -147,7 +148,7 @@ class FragmentCollector(Task):
         return YesReply(tuple(map(bool, rows)))
 
     async def step(self) -> bool:
-        self.idle_s = POLL_S if self.plans.watched else REST_S
+        self.idle_s = POLL_S if self.plans.watched_buckets else IDLE_POLL_S
         try:
             has_freed = await self._free_buckets() or await self._free_contents()
         except DynamoError as error:
@@ -156,17 +157,17 @@ class FragmentCollector(Task):
         self._failure = ""
         return has_freed
 
-    def _leads(self, bucket_id: bytes, key: bytes) -> bool:
-        plan = self.plans.of(bucket_id)
+    def _is_purge_leader(self, bucket_id: bytes, key: bytes) -> bool:
+        plan = self.plans.plan_for(bucket_id)
         return plan is not None and self.plans.purge_leader(plan, key) == self.plans.view.name
 
     def _add_candidate(self, content: Content) -> bool:
         """Add a purge candidate. Return False if the list is full; holders report it again."""
         if len(self.candidates) >= QUEUE_MAX and content not in self.candidates:
             return False
-        self._added += 1
-        self.candidates[content] = self._added
-        if content[0] not in self.plans.watched:
+        self._sequence += 1
+        self.candidates[content] = self._sequence
+        if content[0] not in self.plans.watched_buckets:
             self.plans.watch(content[0])
         return True
 
@@ -187,26 +188,26 @@ class FragmentCollector(Task):
         """Run one purge round. Return True if any candidate was purged or dismissed."""
         if not self.candidates:
             return False
-        members = self.rounds.names()
-        if reason := self._why_no_round(members):
+        members = self.rounds.participants()
+        if reason := self._round_blocker(members):
             raise NotReady(reason)
         sequences = dict(islice(self.candidates.items(), BATCH))
         for content in sequences:  # Rotate, so that failing candidates block no others.
             self.candidates[content] = self.candidates.pop(content)
         batch = await self._find_unreferenced(
-            [content for content in sequences if self._leads(*content[:2])]
+            [content for content in sequences if self._is_purge_leader(*content[:2])]
         )
         settled_contents = [content for content in sequences if content not in batch]
         if self._skips_member(members):
             batch = [content for content in batch if content in self.superseded]
         purge_result = batch and await self.rounds.run(members, batch, FragmentCheck, FragmentPurge)
         if purge_result and all(
-            len(votes) == len(purge_result.agreed) for votes in purge_result.answers
+            len(votes) == len(purge_result.agreed) for votes in purge_result.votes
         ):
-            outcomes = zip(purge_result.agreed, *purge_result.answers, strict=True)
+            outcomes = zip(purge_result.agreed, *purge_result.votes, strict=True)
             freed_contents = [batch[index] for index, *votes in outcomes if all(votes)]
             settled_contents = settled_contents + freed_contents
-            self.freed = self.freed + len(freed_contents)
+            self.freed_count = self.freed_count + len(freed_contents)
         for content in settled_contents:
             if self.candidates[content] == sequences[content]:
                 del self.candidates[content]
@@ -214,7 +215,7 @@ class FragmentCollector(Task):
 
     # The participants' side.
 
-    def check(self, op: FragmentCheck) -> Deferred[TombstoneCheckReply]:
+    def handle_check(self, op: FragmentCheck) -> Deferred[TombstoneCheckReply]:
         """Report which purge candidates no local version references, and watch their keys for
         writes."""
         self.reminders.update(dict.fromkeys(op.contents))
@@ -227,7 +228,7 @@ class FragmentCollector(Task):
 
         return self.plans.records.submit(job, frees_space=True)
 
-    def purge(self, op: FragmentPurge) -> Deferred[TombstoneCheckReply]:
+    def handle_purge(self, op: FragmentPurge) -> Deferred[TombstoneCheckReply]:
         """Delete fragments whose keys are unchanged since the check, and report which."""
         records = self.plans.records
         are_untouched = [
@@ -241,17 +242,19 @@ class FragmentCollector(Task):
             are_purged = []
             chunk_count = 0
             for content, is_untouched in zip(op.contents, are_untouched, strict=True):
-                are_purged.append(is_untouched and chunk_count <= CHUNKS_AT_ONCE)
+                are_purged.append(is_untouched and chunk_count <= BATCH_CHUNKS_MAX)
                 if are_purged[-1]:
-                    chunk_count += _delete_some(fragment_rows.prefix_of(*content), txn, effects)
+                    chunk_count += _delete_fragment_batch(
+                        fragment_rows.row_key_prefix(*content), txn, effects
+                    )
             return TombstoneCheckReply(tuple(are_purged))
 
         return records.submit(job, frees_space=True)
 
-    def are_freed(self, op: BucketsFreed) -> Deferred[YesReply]:
+    def handle_buckets_freed(self, op: BucketsFreed) -> Deferred[YesReply]:
         """Report for each bucket whether it is deleted and has no records on this member."""
         records = self.plans.records
-        are_deleted = [bucket_id in records.buckets.gone for bucket_id in op.bucket_ids]
+        are_deleted = [bucket_id in records.buckets.purged for bucket_id in op.bucket_ids]
 
         def job(txn: Transaction, effects: CommitEffects) -> YesReply:
             are_empty = [_is_empty(txn, bucket_id) for bucket_id in op.bucket_ids]
@@ -265,21 +268,21 @@ class FragmentCollector(Task):
         records = self.plans.records
         pending_buckets = []
         for bucket_id in [
-            bucket_id for bucket_id in plans.watched if bucket_id in records.buckets.gone
+            bucket_id for bucket_id in plans.watched_buckets if bucket_id in records.buckets.purged
         ]:
-            if not any(fragment_rows.rows_under(records.engine.view(), bucket_id)):
+            if not any(fragment_rows.scan_row_keys(records.engine.view(), bucket_id)):
                 plans.forget(bucket_id)
-                self._unneeded.discard(bucket_id)
-            elif bucket_id in self._unneeded:
-                await records.submit(partial(_delete_some, bucket_id), frees_space=True)
+                self._drained_buckets.discard(bucket_id)
+            elif bucket_id in self._drained_buckets:
+                await records.submit(partial(_delete_fragment_batch, bucket_id), frees_space=True)
                 return True
             else:
                 pending_buckets.append(bucket_id)
-        if not pending_buckets or plans.down(members := plans.all_members()):
+        if not pending_buckets or plans.down_members(members := plans.all_members()):
             return False
         op = BucketsFreed(tuple(pending_buckets[:BATCH]))
         layout = plans.view.layout
-        replies = await all_results(plans.view.replica(name).call(op) for name in members)
+        replies = await gather_results(plans.view.replica(name).call(op) for name in members)
         member_votes = [reply.yes for reply in replies]
         drained_buckets = {
             bucket_id
@@ -287,12 +290,12 @@ class FragmentCollector(Task):
             if all(votes)
         }
         if plans.view.layout == layout:
-            self._unneeded |= drained_buckets
+            self._drained_buckets |= drained_buckets
         return bool(drained_buckets)
 
 
 def _has_version(view: View, table: str, content: Content) -> bool:
-    record = record_rows.look(view, table, *content[:2]).record
+    record = record_rows.read_stored(view, table, *content[:2]).record
     return any(v.chunks and content_id(v.chunks) == content[2] for v in record.versions)
 
 
@@ -300,21 +303,22 @@ def _is_unneeded(view: View, content: Content) -> bool:
     """Return True if nothing on this disk is, or may become, a version with this content."""
     record_id = content[:2]
     return not proposal_rows.has_proposal(view, *record_id) and not any(
-        record_rows.look(view, table, *record_id).is_corrupt or _has_version(view, table, content)
+        record_rows.read_stored(view, table, *record_id).is_corrupt
+        or _has_version(view, table, content)
         for table in record_rows.TABLES
     )
 
 
 def _is_empty(view: View, bucket_id: bytes) -> bool:
-    return not any(any(row_keys.walk(view, table, bucket_id)) for table in record_rows.TABLES)
+    return not any(any(row_keys.walk_keys(view, table, bucket_id)) for table in record_rows.TABLES)
 
 
-def _delete_some(prefix: bytes, txn: Transaction, effects: CommitEffects) -> int:
+def _delete_fragment_batch(prefix: bytes, txn: Transaction, effects: CommitEffects) -> int:
     """Delete a batch of fragments under a row prefix, and return their number of chunks."""
     chunk_count = 0
     content_prefix = None
-    for row in list(islice(fragment_rows.rows_under(txn, prefix), 2 * BATCH)):
-        if chunk_count > CHUNKS_AT_ONCE and row[:-2] != content_prefix:
+    for row in list(islice(fragment_rows.scan_row_keys(txn, prefix), 2 * BATCH)):
+        if chunk_count > BATCH_CHUNKS_MAX and row[:-2] != content_prefix:
             break
         chunk_count = chunk_count + fragment_rows.delete_fragment(txn, effects, row)
         content_prefix = row[:-2]

@@ -13,15 +13,15 @@ import attrs
 from dynamo.bounds import BoundedMap
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.features.erasure_coding.capacity import ConversionCapacity, needs_forecast
-from dynamo.features.erasure_coding.fragment_builder import Build, Builder
+from dynamo.features.erasure_coding.fragment_builder import FragmentBuild, FragmentBuilder
 from dynamo.features.erasure_coding.messages import (
-    Answer,
     BuildInTurn,
     CodedFile,
+    HolderResponse,
     KeepFragments,
     KeepReply,
 )
-from dynamo.features.erasure_coding.plans import Plans
+from dynamo.features.erasure_coding.plans import PlanRegistry
 from dynamo.features.erasure_coding.reader import FileLost, FragmentReader
 from dynamo.features.erasure_coding.rebalance import FragmentRebalance
 from dynamo.features.erasure_coding.rules.placement import CodePlan
@@ -32,7 +32,7 @@ from dynamo.kernel.storage.records import fragment_rows
 from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
 from dynamo.kernel.storage.records.row_repair import read_from_device
 from dynamo.kernel.wire.protocol import FULL_CLUSTERS
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
 SLICE_S = 1.0
 """Seconds for which one request builds fragments, and for which it then verifies them."""
@@ -47,8 +47,8 @@ ABANDONED_S = 600.0
 class _Verification:
     """The progress in verifying one fragment, since the latest attempt to free data began."""
 
-    asked_at: float
-    chunks: int = 0
+    requested_at: float
+    verified_chunks: int = 0
     """The number of chunks that were read back."""
 
 
@@ -69,27 +69,27 @@ class _FileState:
     other_rows: list[bytes] = attrs.field(factory=list)
     """The other fragments that this member has of the same content."""
 
-    answer: Answer = "later"
-    build: Build | None = None
-    why: str = ""
-    lacks_space: bool = False
+    response: HolderResponse = "later"
+    build: FragmentBuild | None = None
+    reason: str = ""
+    is_out_of_space: bool = False
     """True if the response is `no` because a conversion does not fit."""
 
     @property
     def old_ks(self) -> list[int]:
         """The k of the sender's fragment, and of the other local ones."""
-        return [self.file.old_k, *(fragment_rows.split_row(row)[1] for row in self.other_rows)]
+        return [self.file.old_k, *(fragment_rows.parse_row_key(row)[1] for row in self.other_rows)]
 
     def fragment(self, plan: CodePlan) -> Fragment:
         return Fragment(self.file.key, self.file.chunks, plan.k, self.index)
 
 
 @attrs.define(eq=False)
-class Holder:
+class FragmentHolder:
     """Handles `KeepFragments` and `BuildInTurn`."""
 
-    plans: Plans
-    builder: Builder
+    plans: PlanRegistry
+    builder: FragmentBuilder
     capacity: ConversionCapacity
     rebalance: FragmentRebalance
     admission: AdmissionControl
@@ -99,9 +99,9 @@ class Holder:
 
     def __attrs_post_init__(self) -> None:
         self.rebalance.loss_watchers.append(self._verifications.clear)
-        self.builder.watchers.append(self._note_built)
+        self.builder.watchers.append(self._reset_verification)
 
-    async def keep(self, op: KeepFragments) -> KeepReply:
+    async def keep_fragments(self, op: KeepFragments) -> KeepReply:
         """Build missing fragments for one time slice, and confirm those that are stored."""
         plan = self._require_terms(op)
         records = self.plans.records
@@ -112,22 +112,26 @@ class Holder:
         await records.preloader.call(partial(self._read_local, op, states))
         missing_states = [state for state in states if not state.is_stored]
         if op.is_sparing:
-            await all_results(
-                self._spare(op, state) for state in missing_states if state.other_rows
+            await gather_results(
+                self._defer_second_fragment(op, state)
+                for state in missing_states
+                if state.other_rows
             )
-        missing_states = [state for state in missing_states if state.answer != "waits"]
-        await self._admit(plan, op, missing_states)
-        await self._build(plan, [state for state in missing_states if state.answer != "no"])
+        missing_states = [state for state in missing_states if state.response != "waits"]
+        await self._admit_builds(plan, op, missing_states)
+        await self._advance_builds(
+            plan, [state for state in missing_states if state.response != "no"]
+        )
         if op.frees and (built_states := [state for state in missing_states if state.is_stored]):
             await records.preloader.call(partial(self._read_local, op, built_states))
         deadline = self.builder.readers.clock.seconds() + SLICE_S
         for state, verification in verifications.items():
-            await self._read_back(state, verification, deadline)
-        await self._confirm(op, [state for state in states if state.is_stored])
-        reason = next((state.why for state in states if state.answer == "no"), "")
+            await self._verify_chunks(state, verification, deadline)
+        await self._confirm_rows(op, [state for state in states if state.is_stored])
+        reason = next((state.reason for state in states if state.response == "no"), "")
         share = self.admission.share_for_peers(self.builder.readers.clock.seconds())
-        is_full = self.builder.is_full or any(state.lacks_space for state in states)
-        return KeepReply(tuple([state.answer for state in states]), reason, share, is_full)
+        is_full = self.builder.is_full or any(state.is_out_of_space for state in states)
+        return KeepReply(tuple([state.response for state in states]), reason, share, is_full)
 
     async def build_in_turn(self, turn: BuildInTurn) -> KeepReply:
         """Take one step of a conversion that may use the last free space."""
@@ -140,20 +144,24 @@ class Holder:
         await self.plans.records.preloader.call(partial(self._read_local, op, [state]))
         if state.is_stored:
             for row in state.other_rows if turn.step == "release" else ():
-                self.rebalance.look_at(op.bucket_id, row)
+                self.rebalance.schedule_repair(op.bucket_id, row)
             return KeepReply(("yes",))
         if state.row not in builds:
-            reason = needs_forecast(plan, state.old_ks) and await self.capacity.why_too_large()
+            reason = needs_forecast(plan, state.old_ks) and await self.capacity.shortage_reason()
             fits, uses_reserve = await self.capacity.plan_turn(plan, state.fragment(plan))
             if reason or not fits:
                 return KeepReply(("no",), is_full=True)
             if turn.step == "build" and state.row not in builds:
-                self.builder.begin(plan, state.row, state.fragment(plan), uses_reserve=uses_reserve)
+                self.builder.start_build(
+                    plan, state.row, state.fragment(plan), uses_reserve=uses_reserve
+                )
         if turn.step == "build":
-            await self._build(plan, [state])
-        return KeepReply(("yes" if state.is_stored else state.answer,))
+            await self._advance_builds(plan, [state])
+        return KeepReply(("yes" if state.is_stored else state.response,))
 
-    async def _admit(self, plan: CodePlan, op: KeepFragments, states: list[_FileState]) -> None:
+    async def _admit_builds(
+        self, plan: CodePlan, op: KeepFragments, states: list[_FileState]
+    ) -> None:
         """Begin the conversions for which there is ample space, and refuse the others.
 
         A lost fragment is always rebuilt, and so is any fragment of a file without redundancy.
@@ -167,7 +175,7 @@ class Holder:
         may_reencode = not op.frees or any(
             needs_forecast(plan, state.old_ks) for state in new_states
         )
-        reason = await self.capacity.why_too_large() if may_reencode else ""
+        reason = await self.capacity.shortage_reason() if may_reencode else ""
         free_bytes = await records.preloader.call(records.chunks.free_bytes)
         has_turns = view.protocol.all_support(FULL_CLUSTERS)
 
@@ -181,19 +189,21 @@ class Holder:
                 op.frees or await reader.has_spare(state.file.chunks[0])
             )
             if may_wait and reason and needs_forecast(plan, [*state.old_ks, *reader.ks]):
-                state.why = reason
+                state.reason = reason
             elif may_wait and is_tight:
-                state.why = f"The disk of {format_member(view.name)} is too full for new fragments."
+                state.reason = (
+                    f"The disk of {format_member(view.name)} is too full for new fragments."
+                )
             else:
-                self._find_build(plan, state)
+                self._ensure_build(plan, state)
                 return
-            state.answer = "no"
-            state.lacks_space = True
+            state.response = "no"
+            state.is_out_of_space = True
 
-        await all_results(map(admit_build, new_states))
+        await gather_results(map(admit_build, new_states))
 
     def _require_terms(self, op: KeepFragments) -> CodePlan:
-        plan = self.plans.of(op.bucket_id)
+        plan = self.plans.plan_for(op.bucket_id)
         view = self.plans.view
         if plan is None or plan.terms != op.terms or not view.joined:
             raise NotReady(f"{view.name} has a different ring or erasure coding scheme.")
@@ -203,7 +213,7 @@ class Holder:
         index = plan.holders(file.key).get(self.plans.view.name)
         if index is None or (file.chunks and content_id(file.chunks) != file.content):
             raise BadRequest("bad_fragment", "This member holds no fragment of such a file.")
-        row = fragment_rows.row_of(plan.bucket_id, file.key, file.content, plan.k, index)
+        row = fragment_rows.row_key(plan.bucket_id, file.key, file.content, plan.k, index)
         return _FileState(file, index, row)
 
     def _read_local(self, op: KeepFragments, states: list[_FileState]) -> None:
@@ -211,22 +221,24 @@ class Holder:
         records = self.plans.records
         view = records.engine.view()
         for state in states:
-            prefix = fragment_rows.prefix_of(op.bucket_id, state.file.key, state.file.content)
-            state.other_rows = [r for r in fragment_rows.rows_under(view, prefix) if r != state.row]
+            prefix = fragment_rows.row_key_prefix(op.bucket_id, state.file.key, state.file.content)
+            state.other_rows = [
+                r for r in fragment_rows.scan_row_keys(view, prefix) if r != state.row
+            ]
             fragment = fragment_rows.read_intact_row(view, state.row)
             state.is_stored = fragment is not None
             state.chunks = fragment.own_chunks if fragment else ()
             if state.checks_files and records.missing_chunks(state.chunks):
-                state.answer = "no"
-                state.why = f"{self.plans.view.name} has lost a chunk."
+                state.response = "no"
+                state.reason = f"{self.plans.view.name} has lost a chunk."
 
-    async def _spare(self, op: KeepFragments, state: _FileState) -> None:
+    async def _defer_second_fragment(self, op: KeepFragments, state: _FileState) -> None:
         """Defer building a second fragment of a file, unless the file has no redundancy left."""
         file = state.file
         if file.chunks and state.row not in self.builder.builds:
             reader = FragmentReader(self.builder.readers, (op.bucket_id, file.key))
             if await reader.has_spare(file.chunks[0]):
-                state.answer = "waits"
+                state.response = "waits"
 
     def _find_verification(self, state: _FileState) -> _Verification:
         """Return the verification that a request continues, or a new one."""
@@ -235,71 +247,73 @@ class Holder:
         if (
             verification is None
             or state.file.is_new_attempt
-            or now > verification.asked_at + ABANDONED_S
+            or now > verification.requested_at + ABANDONED_S
         ):
             verification = _Verification(now)
         self._verifications[state.row] = verification
-        verification.asked_at = now
-        state.checks_files = not verification.chunks
+        verification.requested_at = now
+        state.checks_files = not verification.verified_chunks
         return verification
 
-    def _note_built(self, build: Build) -> None:
+    def _reset_verification(self, build: FragmentBuild) -> None:
         if build.row in self._verifications:
-            self._verifications[build.row].chunks = 0
+            self._verifications[build.row].verified_chunks = 0
 
-    async def _read_back(
+    async def _verify_chunks(
         self, state: _FileState, verification: _Verification, deadline: float
     ) -> None:
         """Verify a stored fragment's chunks until the deadline. Defer the reply if unfinished."""
         view = self.plans.view
         clock = self.builder.readers.clock
-        while state.answer != "no" and (chunk_index := verification.chunks) < len(state.chunks):
+        while state.response != "no" and (chunk_index := verification.verified_chunks) < len(
+            state.chunks
+        ):
             if clock.seconds() >= deadline:
                 state.is_stored = False
                 return
             try:
                 await view.replica(view.name).read_chunk(state.chunks[chunk_index])
-                verification.chunks = max(verification.chunks, chunk_index + 1)
+                verification.verified_chunks = max(verification.verified_chunks, chunk_index + 1)
             except DynamoError as error:
-                state.answer = "no"
-                state.why = str(error)
+                state.response = "no"
+                state.reason = str(error)
 
-    async def _build(self, plan: CodePlan, states: list[_FileState]) -> None:
+    async def _advance_builds(self, plan: CodePlan, states: list[_FileState]) -> None:
         for state in states:
-            state.build = self._find_build(plan, state)
+            state.build = self._ensure_build(plan, state)
         await self.builder.advance([state.build for state in states if state.build], SLICE_S)
         for state in states:
             if state.build is None:
                 continue
             error = state.build.error
             if error is not None:
-                state.answer = "lost" if isinstance(error, FileLost) else "no"
-                state.why = str(error)
+                state.response = "lost" if isinstance(error, FileLost) else "no"
+                state.reason = str(error)
             state.is_stored = state.build.is_stored
 
-    def _find_build(self, plan: CodePlan, state: _FileState) -> Build | None:
+    def _ensure_build(self, plan: CodePlan, state: _FileState) -> FragmentBuild | None:
         """Find or start the build of a missing fragment. On failure, set the file's response."""
         file = state.file
         build = self.builder.builds.get(state.row)
         if build is not None:
             return build
         if not file.chunks:
-            state.answer = "list"
+            state.response = "list"
         else:
             try:
-                return self.builder.begin(plan, state.row, state.fragment(plan))
+                return self.builder.start_build(plan, state.row, state.fragment(plan))
             except DynamoError as error:
-                state.answer = "no"
-                state.why = str(error)
+                state.response = "no"
+                state.reason = str(error)
         return None
 
-    async def _confirm(self, op: KeepFragments, states: list[_FileState]) -> None:
+    async def _confirm_rows(self, op: KeepFragments, states: list[_FileState]) -> None:
         """Confirm the rows that still exist after all previously submitted jobs."""
         if not states:
             return
         records = self.plans.records
         for state in states:
-            records.watches.key_touched(op.bucket_id, state.file.key)
+            records.watches.record_write(op.bucket_id, state.file.key)
             if op.frees and not state.file.old_k:  # A newer version may have the same content.
                 self.rebalance.superseded.pop(
                     (op.bucket_id, state.file.key, state.file.content), None
@@ -310,11 +324,11 @@ class Holder:
         )
         self._require_terms(op)
         for state, is_committed in zip(states, are_committed, strict=True):
-            if state.answer == "no":
+            if state.response == "no":
                 self._verifications.pop(state.row, None)
-                self.rebalance.look_at(op.bucket_id, state.row)
+                self.rebalance.schedule_repair(op.bucket_id, state.row)
             elif is_committed:
-                state.answer = "yes"
+                state.response = "yes"
                 # Free the superseded fragments soon, before the disk fills up.
                 for row in state.other_rows if state.build is not None else ():
-                    self.rebalance.look_at(op.bucket_id, row)
+                    self.rebalance.schedule_repair(op.bucket_id, row)

@@ -10,20 +10,25 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.bounds import BoundedMap
-from dynamo.errors import DynamoError, PeerBroke
-from dynamo.features.erasure_coding.messages import Answer, CodedFile, KeepFragments, KeepReply
-from dynamo.features.erasure_coding.plans import Plans
+from dynamo.errors import DynamoError, PeerProtocolError
+from dynamo.features.erasure_coding.messages import (
+    CodedFile,
+    HolderResponse,
+    KeepFragments,
+    KeepReply,
+)
+from dynamo.features.erasure_coding.plans import PlanRegistry
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.kernel.hosts import hosts_of
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 from dynamo.text.phrases import format_names
 
-CHUNKS_AT_ONCE = 2000
+BATCH_CHUNKS_MAX = 2000
 """The approximate limit on chunks per request. A single file may exceed it."""
 
 ATTEMPTS_MAX = 1000
 
-TOO_FEW = "Too few fragments are left of a file."
+TOO_FEW_FRAGMENTS = "Too few fragments are left of a file."
 
 
 class Verdict(NamedTuple):
@@ -32,11 +37,11 @@ class Verdict(NamedTuple):
     outcome: Literal["kept", "later", "away", "lost", "failed"]
     """`kept`: all confirmed. `later`: some are still working. `away`: blocked by a down holder."""
 
-    why: str = ""
-    awaited: Sequence[str] = ()
+    reason: str = ""
+    awaited_members: Sequence[str] = ()
 
 
-def wait_for(down_holders: Sequence[str]) -> Verdict:
+def blocked_verdict(down_holders: Sequence[str]) -> Verdict:
     """Return the verdict for a file that is blocked because these holders are down."""
     return Verdict(
         "away",
@@ -49,11 +54,11 @@ def wait_for(down_holders: Sequence[str]) -> Verdict:
 class HolderClient:
     """Sends `KeepFragments` for one background task."""
 
-    plans: Plans
+    plans: PlanRegistry
     share: float = 1.0
     """The lowest background time budget that a holder reported in the last round."""
 
-    full: set[str] = attrs.field(factory=set)
+    full_holders: set[str] = attrs.field(factory=set)
     """Holders that were out of space. They are queried first, to avoid useless builds elsewhere."""
 
     _attempts: BoundedMap[Hashable, set[str]] = attrs.field(
@@ -67,18 +72,18 @@ class HolderClient:
     """The holders that made each file's last attempt fail. A retry queries them first, so that the
     others do not verify their fragments in vain."""
 
-    async def ask(
+    async def request_fragments(
         self, plan: CodePlan, files: Sequence[CodedFile], *, frees: bool
     ) -> list[Verdict]:
         """Ask the holders that are up, and return a verdict for each file."""
         holders = [plan.holders(file.key).keys() for file in files]
-        down_holders = [self.plans.down(names) for names in holders]
-        responses: list[dict[Answer, list[str]]] = [{} for _ in files]
+        down_holders = [self.plans.down_members(names) for names in holders]
+        responses: list[dict[HolderResponse, list[str]]] = [{} for _ in files]
         attempt_ids = [(plan.bucket_id, plan.terms, file.key, file.content) for file in files]
         first_phase = [
-            (names & self.full.union(self._rejections.pop(attempt_ids[index], ()))).difference(
-                down_holders[index]
-            )
+            (
+                names & self.full_holders.union(self._rejections.pop(attempt_ids[index], ()))
+            ).difference(down_holders[index])
             for index, names in enumerate(holders)
         ]
         started_holders = {
@@ -98,7 +103,7 @@ class HolderClient:
                 for index in indexes
             )
             op = KeepFragments(plan.bucket_id, plan.terms, batch, frees, is_sparing)
-            holder_responses, reason = await self._ask_holder(name, op)
+            holder_responses, reason = await self._query_holder(name, op)
             for index, response in zip(indexes, holder_responses, strict=True):
                 responses[index].setdefault(response, []).append(reason)
                 if response != "no":
@@ -118,9 +123,11 @@ class HolderClient:
             for index, names in enumerate(phase):
                 for name in () if frees and is_blocked(index) else names:
                     batches.setdefault((name, is_blocked(index)), []).append(index)
-            await all_results(query_holder(*target, batches[target]) for target in sorted(batches))
+            await gather_results(
+                query_holder(*target, batches[target]) for target in sorted(batches)
+            )
         verdicts = [
-            _judge(*outcome, plan.terms.holders)
+            _combine_responses(*outcome, plan.terms.holders)
             for outcome in zip(responses, down_holders, strict=True)
         ]
         for attempt_id, verdict in zip(attempt_ids, verdicts, strict=True):
@@ -128,16 +135,16 @@ class HolderClient:
                 self._attempts[attempt_id] = started_holders[attempt_id]
         return verdicts
 
-    async def _ask_holder(self, name: str, op: KeepFragments) -> tuple[list[Answer], str]:
+    async def _query_holder(self, name: str, op: KeepFragments) -> tuple[list[HolderResponse], str]:
         """Return a holder's responses and failure reason. Send chunk lists only on demand."""
         try:
             bare_files = tuple([replace(file, chunks=()) for file in op.files])
-            reply = await self._call(name, replace(op, files=bare_files))
+            reply = await self._send_request(name, replace(op, files=bare_files))
             responses = list(reply.answers)
             if indexes := [index for index, response in enumerate(responses) if response == "list"]:
                 reason = reply.why
                 files_with_chunks = tuple([op.files[index] for index in indexes])
-                reply = await self._call(name, replace(op, files=files_with_chunks))
+                reply = await self._send_request(name, replace(op, files=files_with_chunks))
                 for index, response in zip(indexes, reply.answers, strict=True):
                     responses[index] = response
                 return responses, reply.why or reason
@@ -145,25 +152,25 @@ class HolderClient:
             return ["no"] * len(op.files), str(error)
         return responses, reply.why
 
-    async def _call(self, name: str, op: KeepFragments) -> KeepReply:
+    async def _send_request(self, name: str, op: KeepFragments) -> KeepReply:
         reply = await self.plans.view.replica(name).call(op)
         if len(reply.answers) != len(op.files):
-            raise PeerBroke(name, "did not answer about fragments")
+            raise PeerProtocolError(name, "did not answer about fragments")
         self.share = min(self.share, reply.share)
-        (self.full.add if reply.is_full else self.full.discard)(name)
+        (self.full_holders.add if reply.is_full else self.full_holders.discard)(name)
         return reply
 
 
-def _judge(
-    responses: dict[Answer, list[str]], down_holders: list[str], holder_count: int
+def _combine_responses(
+    responses: dict[HolderResponse, list[str]], down_holders: list[str], holder_count: int
 ) -> Verdict:
     """Combine the holders' responses. Each maps to one reason per holder that sent it."""
     if len(responses.get("yes", ())) == holder_count:
         return Verdict("kept")
     if "lost" in responses:
-        return Verdict("lost", TOO_FEW)
+        return Verdict("lost", TOO_FEW_FRAGMENTS)
     if "later" in responses and ("no" not in responses or down_holders):
         return Verdict("later")
     if "no" in responses or not down_holders:
         return Verdict("failed", responses.get("no", ["A holder gave no answer."])[0])
-    return wait_for(down_holders)
+    return blocked_verdict(down_holders)

@@ -10,48 +10,50 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 
-from dynamo.errors import DynamoError, PeerBroke
+from dynamo.errors import DynamoError, PeerProtocolError
 from dynamo.features.erasure_coding.holder_client import HolderClient, Verdict
-from dynamo.features.erasure_coding.messages import Answer, BuildInTurn, CodedFile, TurnStep
+from dynamo.features.erasure_coding.messages import BuildInTurn, CodedFile, HolderResponse, TurnStep
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.wire.protocol import FULL_CLUSTERS
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
 
-async def convert(
+async def convert_files(
     client: HolderClient, plan: CodePlan, files: Sequence[CodedFile]
 ) -> list[Verdict]:
     """Have the holders build these files' fragments. After `kept`, the old data may be freed."""
     view = client.plans.view
-    verdicts = await client.ask(plan, files, frees=True)
-    if not (client.full and view.protocol.all_support(FULL_CLUSTERS)):
+    verdicts = await client.request_fragments(plan, files, frees=True)
+    if not (client.full_holders and view.protocol.all_support(FULL_CLUSTERS)):
         return verdicts
     has_progressed = False
     for index, file in enumerate(files):
-        if verdicts[index].outcome == "failed" and client.full.intersection(plan.holders(file.key)):
+        if verdicts[index].outcome == "failed" and client.full_holders.intersection(
+            plan.holders(file.key)
+        ):
             with suppress(DynamoError):  # The failed file is retried later.
-                has_progressed = has_progressed or await _take_turns(view, plan, file)
+                has_progressed = has_progressed or await _build_in_turns(view, plan, file)
             if has_progressed:
                 verdicts[index] = Verdict("later")
     return verdicts
 
 
-async def _take_turns(view: ClusterView, plan: CodePlan, file: CodedFile) -> bool:
+async def _build_in_turns(view: ClusterView, plan: CodePlan, file: CodedFile) -> bool:
     """Have the holders build in order, if all have the space. Return True if that made progress."""
 
-    async def request_step(name: str, step: TurnStep) -> Answer:
+    async def request_step(name: str, step: TurnStep) -> HolderResponse:
         reply = await view.replica(name).call(BuildInTurn(plan.bucket_id, plan.terms, file, step))
         if len(reply.answers) != 1:
-            raise PeerBroke(name, "did not answer about a fragment")
+            raise PeerProtocolError(name, "did not answer about a fragment")
         return reply.answers[0]
 
     holders = sorted(plan.holders(file.key))
-    responses = await all_results(request_step(name, "check") for name in holders)
+    responses = await gather_results(request_step(name, "check") for name in holders)
     if "no" in responses or "later" not in responses:
         return False
     for name, check_response in zip(holders, responses, strict=True):
         if check_response != "yes" and (response := await request_step(name, "build")) != "yes":
             return response == "later"
-    await all_results(request_step(name, "release") for name in holders)
+    await gather_results(request_step(name, "release") for name in holders)
     return True

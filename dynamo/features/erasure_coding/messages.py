@@ -23,7 +23,7 @@ CHORES = Lane(1)
 Content = tuple[bytes, bytes, bytes]
 """Identifies a file's content: bucket id, record key and content id."""
 
-Answer = Literal["yes", "later", "list", "lost", "waits", "no"]
+HolderResponse = Literal["yes", "later", "list", "lost", "waits", "no"]
 """A holder's response for one file:
 
 - `yes`: the fragment is committed;
@@ -51,7 +51,7 @@ class CodedFile(msgspec.Struct, frozen=True, array_like=True):
 
 
 class KeepReply(PeerReply, frozen=True, tag=100):
-    answers: tuple[Answer, ...]
+    answers: tuple[HolderResponse, ...]
     why: str = ""
     """Why the holder could not build or verify a fragment, if any answer is `no`."""
 

@@ -14,7 +14,7 @@ from dynamo.features.erasure_coding.rules.parity import compute_plainly
 from dynamo.features.erasure_coding.rules.scheme import M_MAX
 
 
-def compute(inputs: Mapping[int, bytes], target_index: int) -> bytes:
+def compute_chunk(inputs: Mapping[int, bytes], target_index: int) -> bytes:
     """Return the chunk `target_index` of a stripe, as `compute_plainly` does."""
     k = len(inputs)
     size = max(map(len, inputs.values()))
@@ -22,7 +22,7 @@ def compute(inputs: Mapping[int, bytes], target_index: int) -> bytes:
     if driver is None:
         return compute_plainly(inputs, target_index)
     padded_size = 1 << max(size - 1, 63).bit_length()  # Rounding up keeps the header cache small.
-    headers = _headers(k, padded_size)
+    headers = _fragment_headers(k, padded_size)
     fragments = [
         headers[index] + chunk.ljust(padded_size, b"\0") for index, chunk in inputs.items()
     ]
@@ -33,9 +33,9 @@ def compute(inputs: Mapping[int, bytes], target_index: int) -> bytes:
 def make_parity(chunks: Sequence[bytes], k: int, index: int) -> bytes:
     """Compute a parity chunk, and test it by decoding the first data chunk. Raises `Corrupt`."""
     inputs = dict(enumerate([*chunks, *[b""] * (k - len(chunks))]))
-    inputs[index] = parity = compute(inputs, index)
+    inputs[index] = parity = compute_chunk(inputs, index)
     first_chunk = inputs.pop(0)
-    if not compute(inputs, 0).startswith(first_chunk):
+    if not compute_chunk(inputs, 0).startswith(first_chunk):
         raise Corrupt("A parity chunk was computed wrongly. This machine's memory may be faulty.")
     return parity
 
@@ -54,6 +54,6 @@ def driver_for(k: int) -> Any:
 
 
 @cache
-def _headers(k: int, size: int) -> list[bytes]:
+def _fragment_headers(k: int, size: int) -> list[bytes]:
     """Return pyeclib's fragment headers for this chunk size. They do not depend on the data."""
     return [bytes(fragment[:-size]) for fragment in driver_for(k).encode(bytes(k * size))]

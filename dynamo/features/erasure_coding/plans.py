@@ -21,12 +21,12 @@ NEAR_HOSTS = 2
 
 
 @attrs.define(eq=False)
-class Plans(CodedBuckets):
+class PlanRegistry(CodedBuckets):
     """Computes and caches each bucket's `CodePlan`."""
 
     view: ClusterView
     records: RecordStore
-    watched: dict[bytes, None] = attrs.field(factory=dict)
+    watched_buckets: dict[bytes, None] = attrs.field(factory=dict)
     """The ids of buckets that have ever used erasure coding, or have fragments on this member."""
 
     revision: int = 0
@@ -35,52 +35,54 @@ class Plans(CodedBuckets):
     watchers: list[Callable[[], None]] = attrs.field(factory=list)
     """Callbacks that run when an erasure-coded bucket is added or changed."""
 
-    _made: dict[bytes, tuple[object, CodePlan]] = attrs.field(factory=dict)
+    _cache: dict[bytes, tuple[object, CodePlan]] = attrs.field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
-        self.watched = dict.fromkeys(fragment_rows.bucket_ids(self.records.engine.view()))
+        self.watched_buckets = dict.fromkeys(
+            fragment_rows.list_bucket_ids(self.records.engine.view())
+        )
         self.records.buckets.watchers.append(self._bucket_changed)
         for bucket in self.records.buckets.by_id.values():
             self._bucket_changed(bucket)
 
     def watch(self, bucket_id: bytes) -> None:
         """Start tracking a bucket, or signal that its configuration has changed."""
-        self.watched[bucket_id] = None
+        self.watched_buckets[bucket_id] = None
         self.revision += 1
         for watcher in self.watchers:
             watcher()
 
     def forget(self, bucket_id: bytes) -> None:
         """Stop tracking a deleted bucket that has no local fragments left."""
-        self.watched.pop(bucket_id, None)
-        self._made.pop(bucket_id, None)
+        self.watched_buckets.pop(bucket_id, None)
+        self._cache.pop(bucket_id, None)
 
     def _bucket_changed(self, bucket: Bucket) -> None:
         for generation in (bucket, *(retained.bucket for retained in bucket.retained)):
-            if generation.properties.document(CODE) or generation.bucket_id in self.watched:
+            if generation.properties.document(CODE) or generation.bucket_id in self.watched_buckets:
                 self.watch(generation.bucket_id)
 
-    def of(self, bucket_id: bytes) -> CodePlan | None:
+    def plan_for(self, bucket_id: bytes) -> CodePlan | None:
         """Return the plan of a bucket, or None if this node knows no such bucket."""
         bucket = self.records.buckets.by_id.get(bucket_id)
         view = self.view
         if bucket is None or not view.ring.members:
             return None
         layout_key = (view.layout.order, view.ring.version)
-        cache_entry = self._made.get(bucket_id)
+        cache_entry = self._cache.get(bucket_id)
         if (
             cache_entry is None
             or cache_entry[0] != layout_key
             or cache_entry[1].bucket is not bucket
         ):
-            cache_entry = self._made[bucket_id] = layout_key, self.make(bucket)
+            cache_entry = self._cache[bucket_id] = layout_key, self.make_plan(bucket)
         return cache_entry[1]
 
     def schemes(self) -> dict[bytes, Scheme]:
-        plans = filter(None, map(self.of, self.watched))
+        plans = filter(None, map(self.plan_for, self.watched_buckets))
         return {p.bucket_id: Scheme(p.ring, p.k, p.terms.holders, p.copies) for p in plans}
 
-    def make(self, bucket: Bucket) -> CodePlan:
+    def make_plan(self, bucket: Bucket) -> CodePlan:
         """Return the plan that a bucket in this state would have."""
         view = self.view
         copies = self.records.buckets.default_copies
@@ -89,7 +91,7 @@ class Plans(CodedBuckets):
 
     def are_current(self, bucket_id: bytes, terms: Terms) -> bool:
         """Return True if `terms` are still the bucket's placement parameters."""
-        plan = self.of(bucket_id)
+        plan = self.plan_for(bucket_id)
         return plan is not None and plan.terms == terms
 
     def owners(self, plan: CodePlan, key: bytes) -> tuple[str, ...]:
@@ -103,7 +105,7 @@ class Plans(CodedBuckets):
         names = (name for name in self.owners(plan, key) if name not in removed)
         return next(names, None) or next(iter(plan.holders(key)))
 
-    def down(self, names: Iterable[str]) -> list[str]:
+    def down_members(self, names: Iterable[str]) -> list[str]:
         """Return the members in `names` that are not healthy."""
         return [name for name in names if not self.view.is_healthy(name)]
 
@@ -111,9 +113,9 @@ class Plans(CodedBuckets):
         """Return True if all these members have finished joining, and can safely hold fragments."""
         return all(map(self.view.ring.has_member, names))
 
-    def near(self, bucket_id: bytes, key: bytes) -> list[str]:
+    def likely_holders(self, bucket_id: bytes, key: bytes) -> list[str]:
         """Return the members most likely to store fragments or replicas of a key."""
-        plan = self.of(bucket_id)
+        plan = self.plan_for(bucket_id)
         members = list[str]()
         host_count = 0 if plan is None else max(plan.terms.holders, plan.copies) + NEAR_HOSTS
         for ring in filter(None, (self.view.ring, self.view.second_ring)):

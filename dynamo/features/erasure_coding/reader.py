@@ -16,32 +16,32 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from dynamo.errors import Corrupt, MissingChunks, NotReady
 from dynamo.features.erasure_coding.chunk_lookup import WINDOW
 from dynamo.features.erasure_coding.messages import FindChunks, FoundReply, Stripe
-from dynamo.features.erasure_coding.parity import compute
-from dynamo.features.erasure_coding.plans import Plans
-from dynamo.features.erasure_coding.rules.tail_split import locate
-from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
+from dynamo.features.erasure_coding.parity import compute_chunk
+from dynamo.features.erasure_coding.plans import PlanRegistry
+from dynamo.features.erasure_coding.rules.tail_split import locate_pieces
+from dynamo.kernel.coordinator.bodies.downloads import CHUNK_HEDGE_DELAY_S
 from dynamo.kernel.coordinator.replica_selector import ReplicaSelector
 from dynamo.kernel.model.chunk_spans import ChunkSpan
 from dynamo.kernel.model.formats.fragments import Cut
 from dynamo.kernel.model.record import RecordId
-from dynamo.kernel.quorum.poll import HedgedRequest, Poll
+from dynamo.kernel.quorum.poll import HedgedRequest, ScatterGather
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.redundancy.rules.shards import count_spare, group_shards
-from dynamo.kernel.replica.transfer import Fetch
+from dynamo.kernel.replica.transfer import FetchChunk
 from dynamo.kernel.storage.disk.chunks import CACHED_END, digest_of
 from dynamo.runtime.locks import Lock, Semaphore
 from dynamo.runtime.memory_budget import MemoryBudget, MemoryLease
-from dynamo.runtime.outcomes import all_results
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.outcomes import gather_results
+from dynamo.runtime.worker_threads import Executor
 
 DECODES_MAX = 8
 """The limit on concurrent decodes. Each holds k chunks in memory."""
 
-SEARCH_S = 1.0
+SEARCH_TIMEOUT_S = 1.0
 """The timeout of the first search for chunks, in seconds."""
 
 RECENT_BYTES_MAX = 48 * 1024 * 1024
-RECENT_S = 10.0
+RECENT_TTL_S = 10.0
 
 
 class FileLost(MissingChunks):
@@ -62,7 +62,7 @@ class RecentChunks:
         return self._chunks.get(digest, (None,))[0]
 
     def add(self, digest: bytes, data: bytes) -> None:
-        """Cache a chunk in spare memory for at most `RECENT_S`, evicting the oldest if needed."""
+        """Cache a chunk in spare memory for at most `RECENT_TTL_S`, evicting the oldest if needed."""
         if digest in self._chunks:
             return
         while self._size >= RECENT_BYTES_MAX or not (memory := self.budget.try_spare(len(data))):
@@ -72,7 +72,7 @@ class RecentChunks:
         self._chunks[digest] = (data, memory)
         self._size = self._size + len(data)
         if self._timer is None:
-            self._timer = self.clock.callLater(RECENT_S, self._clear)
+            self._timer = self.clock.callLater(RECENT_TTL_S, self._clear)
 
     def _drop_oldest(self) -> None:
         data, memory = self._chunks.pop(next(iter(self._chunks)))
@@ -86,25 +86,25 @@ class RecentChunks:
 
 
 @attrs.define(eq=False)
-class Readers:
+class ReaderContext:
     """State shared by all `FragmentReader`s of a member. `timeout` applies to each request."""
 
-    plans: Plans
+    plans: PlanRegistry
     clock: IReactorTime
-    in_thread: Run
+    in_thread: Executor
     timeout: float
-    computed: int = 0
+    decoded_count: int = 0
     """The number of missing chunks that were decoded."""
 
-    decodes: Semaphore = attrs.field(factory=lambda: Semaphore(DECODES_MAX))
-    silence: TimeoutQueue = attrs.field(init=False)
+    decode_slots: Semaphore = attrs.field(factory=lambda: Semaphore(DECODES_MAX))
+    hedge_timeouts: TimeoutQueue = attrs.field(init=False)
     selector: ReplicaSelector = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.silence = TimeoutQueue(self.clock, SILENT_S)
+        self.hedge_timeouts = TimeoutQueue(self.clock, CHUNK_HEDGE_DELAY_S)
         self.selector = ReplicaSelector(self.plans.view, self.clock)
 
-    def source_of(self, record_id: RecordId) -> Fetch:
+    def source_of(self, record_id: RecordId) -> FetchChunk:
         """Return a function that gets chunks. It raises `MissingChunks` only if they are lost."""
         reader = FragmentReader(self, record_id)
 
@@ -123,7 +123,7 @@ class Readers:
 class FragmentReader:
     """Reads the chunks of one file. Sequential access is cheapest."""
 
-    shared: Readers
+    context: ReaderContext
     record_id: RecordId
     recent: RecentChunks | None = None
     spare: int | None = None
@@ -144,8 +144,8 @@ class FragmentReader:
     _unresponsive: set[str] = attrs.field(factory=set)
     """Members that failed or timed out. Only the final attempt for a chunk queries them again."""
 
-    _searching: Lock = attrs.field(factory=Lock)
-    _fetching: Lock = attrs.field(factory=Lock)
+    _search_lock: Lock = attrs.field(factory=Lock)
+    _fetch_lock: Lock = attrs.field(factory=Lock)
 
     def avoid(self, name: str) -> None:
         """Use this member only as a last resort."""
@@ -153,18 +153,18 @@ class FragmentReader:
 
     async def fetch(self, digest: bytes) -> bytes:
         """Fetch one chunk. Calls are serialized, so that each benefits from the cache."""
-        async with self._fetching:
+        async with self._fetch_lock:
             return (await self.fetch_all([digest]))[0]
 
     async def fetch_all(self, digests: Sequence[bytes]) -> list[bytes]:
         """Return some neighbouring chunks of the file. Raises `MissingChunks`, or `FileLost`."""
         chunk_data: dict[bytes, bytes] = {}
-        await self.look_for(digests[0])
-        await self._gather(digests, chunk_data, SILENT_S)
+        await self.locate_chunk(digests[0])
+        await self._gather_chunks(digests, chunk_data, CHUNK_HEDGE_DELAY_S)
         while missing_digests := [digest for digest in digests if digest not in chunk_data]:
-            async with self._searching:
-                await self._search_near(missing_digests[0])
-                await self._gather(missing_digests, chunk_data, SILENT_S)
+            async with self._search_lock:
+                await self._search_likely_holders(missing_digests[0])
+                await self._gather_chunks(missing_digests, chunk_data, CHUNK_HEDGE_DELAY_S)
                 if missing_digests[0] not in chunk_data:
                     await self._try_all_members(missing_digests[0], chunk_data)
         return [chunk_data[digest] for digest in digests]
@@ -172,22 +172,22 @@ class FragmentReader:
     async def read(self, digest: bytes) -> bytes | None:
         """Read and verify a chunk from a known holder, without decoding. None on failure."""
         chunk_data: dict[bytes, bytes] = {}
-        await self._read(digest, chunk_data, SILENT_S)
+        await self._read_chunk(digest, chunk_data, CHUNK_HEDGE_DELAY_S)
         return chunk_data.get(digest)
 
-    async def look_for(self, digest: bytes) -> None:
+    async def locate_chunk(self, digest: bytes) -> None:
         """Query the likely holders for a chunk, unless a source is already known."""
-        async with self._searching:
+        async with self._search_lock:
             is_cut = any(digest in cut.chunks for cut in self.cuts)
             if not (is_cut or digest in self._holders or digest in self._stripes):
-                await self._search_near(digest)
+                await self._search_likely_holders(digest)
 
     def holders_of(self, digest: bytes) -> list[str]:
         """Return the responsive holders of a chunk, the best first."""
         names = self._holders.get(digest, {}).keys() - self._unresponsive
         # Ordering by digest spreads the load over the replicas.
         holders = sorted(names, key=lambda name: digest_of(name.encode() + digest))
-        return self.shared.selector.rank(holders)
+        return self.context.selector.rank(holders)
 
     def stripes_of(self, k: int, chunks: tuple[bytes, ...]) -> list[Stripe]:
         """Return the stripe with these data chunks, once for each parity that is known."""
@@ -196,37 +196,39 @@ class FragmentReader:
     async def find_cuts(self, digest: bytes, holder: str | None) -> None:
         """Find out how the file's last stripe is split. Query `holder` first, then nearby
         members."""
-        async with self._searching:
+        async with self._search_lock:
             if holder is not None and self.spare is None:
-                await self._search(digest, {holder}, SEARCH_S)
+                await self._search(digest, {holder}, SEARCH_TIMEOUT_S)
             if not (self._holders or self.cuts):
-                await self._search_near(digest)
+                await self._search_likely_holders(digest)
 
     async def has_spare(self, digest: bytes) -> bool:
         """Return True if the file with this chunk would survive another failure."""
-        plans = self.shared.plans
-        likely_holders = plans.near(*self.record_id)
+        plans = self.context.plans
+        likely_holders = plans.likely_holders(*self.record_id)
         await self._search(
-            digest, set(likely_holders).difference(plans.down(likely_holders)), SEARCH_S
+            digest,
+            set(likely_holders).difference(plans.down_members(likely_holders)),
+            SEARCH_TIMEOUT_S,
         )
         return self.spare is not None and self.spare > 0
 
-    async def _search_near(self, digest: bytes) -> None:
-        plans = self.shared.plans
-        likely_holders = plans.near(*self.record_id)
-        self._unresponsive.update(plans.down(likely_holders))
-        await self._search(digest, set(likely_holders) - self._unresponsive, SEARCH_S)
+    async def _search_likely_holders(self, digest: bytes) -> None:
+        plans = self.context.plans
+        likely_holders = plans.likely_holders(*self.record_id)
+        self._unresponsive.update(plans.down_members(likely_holders))
+        await self._search(digest, set(likely_holders) - self._unresponsive, SEARCH_TIMEOUT_S)
 
     async def _try_all_members(self, digest: bytes, chunk_data: dict[bytes, bytes]) -> None:
         """Fetch a chunk as a last resort, querying all members with the full timeout. Raises
         `MissingChunks` or `FileLost`."""
-        plans = self.shared.plans
-        timeout = self.shared.timeout
+        plans = self.context.plans
+        timeout = self.context.timeout
         self._unresponsive.clear()
         all_members = set(plans.all_members())
         # Members believed down are queried too, but not awaited.
         layouts = await self._search(digest, all_members, timeout)
-        await self._gather([digest], chunk_data, timeout)
+        await self._gather_chunks([digest], chunk_data, timeout)
         if digest not in chunk_data:
             # If layouts differ, a fragment may have moved between two responses.
             is_certain = not self._unresponsive and layouts == {plans.view.layout.version}
@@ -234,12 +236,12 @@ class FragmentReader:
 
     async def _search(self, digest: bytes, names: set[str], timeout_s: float) -> set[int]:
         """Send `FindChunks` to members and record the results. Return their layout versions."""
-        view = self.shared.plans.view
-        poll = Poll[str, FoundReply](self.shared.clock)
+        view = self.context.plans.view
+        poll = ScatterGather[str, FoundReply](self.context.clock)
         for name in sorted(names):
-            poll.ask(name, view.replica(name).call(FindChunks(*self.record_id, digest)))
-        await poll.wait(timeout_s, lambda: not any(map(view.is_healthy, poll.open)))
-        replies = dict(poll.answers)
+            poll.track(name, view.replica(name).call(FindChunks(*self.record_id, digest)))
+        await poll.wait(timeout_s, lambda: not any(map(view.is_healthy, poll.pending)))
+        replies = dict(poll.responses)
         self._unresponsive |= names - replies.keys()
         if len(self._holders) + len(self._stripes) > 8 * WINDOW:
             self._holders = {}
@@ -258,66 +260,68 @@ class FragmentReader:
         self.spare = count_spare(group_shards(shards), replies)
         return {reply.layout for reply in replies.values()}
 
-    async def _gather(
+    async def _gather_chunks(
         self, digests: Sequence[bytes], chunk_data: dict[bytes, bytes], timeout_s: float
     ) -> None:
         """Add to `chunk_data` what can be read, decoded or reassembled from known holders."""
         await self._gather_stored(digests, chunk_data, timeout_s)
         for cut in list(self.cuts):
             spans_by_chunk = {
-                d: locate(cut, d) for d in digests if d in cut.chunks and d not in chunk_data
+                d: locate_pieces(cut, d) for d in digests if d in cut.chunks and d not in chunk_data
             }
             pieces = [span.digest for spans in spans_by_chunk.values() for span in spans]
             await self._gather_stored(pieces, chunk_data, timeout_s)
             for digest, spans in spans_by_chunk.items():
                 if all(span.digest in chunk_data for span in spans):
-                    chunk_data[digest] = await self.shared.in_thread(
-                        partial(_join, spans, chunk_data, digest)
+                    chunk_data[digest] = await self.context.in_thread(
+                        partial(_join_spans, spans, chunk_data, digest)
                     )
 
     async def _gather_stored(
         self, digests: Sequence[bytes], chunk_data: dict[bytes, bytes], timeout_s: float
     ) -> None:
         """Read or decode chunks into `chunk_data`, ignoring tail splits."""
-        await all_results(
-            self._read(digest, chunk_data, timeout_s) for digest in dict.fromkeys(digests)
+        await gather_results(
+            self._read_chunk(digest, chunk_data, timeout_s) for digest in dict.fromkeys(digests)
         )
         missing_digests = [
             d for d in dict.fromkeys(digests) if d not in chunk_data and d in self._stripes
         ]
-        decode = partial(self.shared.decodes.run, self._decode)
-        await all_results(decode(digest, chunk_data, timeout_s) for digest in missing_digests)
+        decode = partial(self.context.decode_slots.run, self._decode_chunk)
+        await gather_results(decode(digest, chunk_data, timeout_s) for digest in missing_digests)
 
-    async def _read(self, digest: bytes, chunk_data: dict[bytes, bytes], timeout_s: float) -> None:
+    async def _read_chunk(
+        self, digest: bytes, chunk_data: dict[bytes, bytes], timeout_s: float
+    ) -> None:
         """Add a chunk to `chunk_data` if one of its known holders sends it intact."""
         if digest in chunk_data:
             return
         if self.recent is not None and (data := self.recent.get(digest)) is not None:
             chunk_data[digest] = data
             return
-        view = self.shared.plans.view
+        view = self.context.plans.view
         holders = self._holders.get(digest, {})
         names = self.holders_of(digest)
         request = HedgedRequest(
             lambda n: view.replica(n).read_chunk(digest, 0, CACHED_END),
             names,
             1,
-            self.shared.silence,
+            self.context.hedge_timeouts,
         )
         await request.start(timeout_s)
-        self._unresponsive |= request.open
+        self._unresponsive |= request.pending
         for name, error in request.errors.items():
             if isinstance(error, MissingChunks | Corrupt):
                 holders.pop(name, None)
             else:
                 self._unresponsive.add(name)
-        for name, data in request.answers.items():
+        for name, data in request.responses.items():
             if name == view.name or digest_of(data) == digest:
-                self._keep(digest, data, chunk_data)
+                self._remember_chunk(digest, data, chunk_data)
                 return
             self._unresponsive.add(name)
 
-    async def _decode(
+    async def _decode_chunk(
         self, digest: bytes, chunk_data: dict[bytes, bytes], timeout_s: float
     ) -> None:
         """Add a chunk to `chunk_data` if it can be computed from one of its known stripes."""
@@ -333,14 +337,16 @@ class FragmentReader:
             other_digests |= {index: stripes[index].parity for index in sorted(stripes)}
             sizes = next(iter(stripes.values())).sizes
             # The caller may hold memory from the same budget, so waiting could deadlock.
-            with self.shared.plans.view.transfers.hold(2 * sum(sizes)):
+            with self.context.plans.view.transfers.hold(2 * sum(sizes)):
                 inputs = await self._read_stripe(other_digests, len(chunks), stripe_data, timeout_s)
                 if len(inputs) < len(chunks):
                     continue
                 inputs |= dict.fromkeys(range(len(chunks), k), b"")
-                decode = partial(_compute_chunk, inputs, chunk_index, sizes[chunk_index], digest)
-                self._keep(digest, await self.shared.in_thread(decode), chunk_data)
-            self.shared.computed += 1
+                decode = partial(
+                    _decode_and_verify, inputs, chunk_index, sizes[chunk_index], digest
+                )
+                self._remember_chunk(digest, await self.context.in_thread(decode), chunk_data)
+            self.context.decoded_count += 1
             return
 
     async def _read_stripe(
@@ -356,7 +362,9 @@ class FragmentReader:
         while len(inputs) < count <= len(inputs) + len(candidates):
             batch = candidates[: count - len(inputs)]
             candidates = candidates[count - len(inputs) :]
-            await all_results(self._read(digests[index], stripe_data, timeout_s) for index in batch)
+            await gather_results(
+                self._read_chunk(digests[index], stripe_data, timeout_s) for index in batch
+            )
             inputs |= {
                 index: stripe_data[digests[index]]
                 for index in batch
@@ -368,21 +376,21 @@ class FragmentReader:
         is_recent = self.recent is not None and self.recent.get(digest) is not None
         return is_recent or bool(self.holders_of(digest))
 
-    def _keep(self, digest: bytes, data: bytes, chunk_data: dict[bytes, bytes]) -> None:
+    def _remember_chunk(self, digest: bytes, data: bytes, chunk_data: dict[bytes, bytes]) -> None:
         chunk_data[digest] = data
         if self.recent is not None:
             self.recent.add(digest, data)
 
 
-def _compute_chunk(inputs: dict[int, bytes], index: int, size: int, digest: bytes) -> bytes:
-    return _verified(compute(inputs, index)[:size], digest)
+def _decode_and_verify(inputs: dict[int, bytes], index: int, size: int, digest: bytes) -> bytes:
+    return _verify_chunk(compute_chunk(inputs, index)[:size], digest)
 
 
-def _join(spans: Sequence[ChunkSpan], chunk_data: dict[bytes, bytes], digest: bytes) -> bytes:
-    return _verified(b"".join([chunk_data[s.digest][s.start : s.stop] for s in spans]), digest)
+def _join_spans(spans: Sequence[ChunkSpan], chunk_data: dict[bytes, bytes], digest: bytes) -> bytes:
+    return _verify_chunk(b"".join([chunk_data[s.digest][s.start : s.stop] for s in spans]), digest)
 
 
-def _verified(data: bytes, digest: bytes) -> bytes:
+def _verify_chunk(data: bytes, digest: bytes) -> bytes:
     if digest_of(data) != digest:
         raise MissingChunks((digest,))
     return data

@@ -17,13 +17,23 @@ import attrs
 from dynamo.bounds import BoundedMap
 from dynamo.errors import DynamoError, Overloaded, StorageFault
 from dynamo.features.erasure_coding.chunk_lookup import find_rows
-from dynamo.features.erasure_coding.fragment_builder import Build, Builder
-from dynamo.features.erasure_coding.holder_client import CHUNKS_AT_ONCE, TOO_FEW, Verdict, wait_for
-from dynamo.features.erasure_coding.low_space_conversion import convert
+from dynamo.features.erasure_coding.fragment_builder import FragmentBuild, FragmentBuilder
+from dynamo.features.erasure_coding.holder_client import (
+    BATCH_CHUNKS_MAX,
+    TOO_FEW_FRAGMENTS,
+    Verdict,
+    blocked_verdict,
+)
+from dynamo.features.erasure_coding.low_space_conversion import convert_files
 from dynamo.features.erasure_coding.messages import CodedFile, Content, FragmentsLost, NameFragments
 from dynamo.features.erasure_coding.reader import FileLost, FragmentReader
 from dynamo.features.erasure_coding.rules.placement import CodePlan
-from dynamo.features.erasure_coding.scanner import QUEUE_MAX, BucketScan, ScanningTask, worst
+from dynamo.features.erasure_coding.scanner import (
+    QUEUE_MAX,
+    BucketScan,
+    ScanningTask,
+    worst_verdict,
+)
 from dynamo.features.erasure_coding.usage import UsageMeter
 from dynamo.features.erasure_coding.work_queue import BATCH
 from dynamo.kernel.model.formats.fragments import Fragment
@@ -33,19 +43,19 @@ from dynamo.kernel.storage.records import chunk_references, fragment_rows
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.row_repair import read_from_device
 from dynamo.kernel.wire.protocol import FULL_CLUSTERS
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
 PAGE_ROWS = 8 * BATCH
 REPORT_DELAY_S = 2.0
 """Seconds for which reports of new fragments are delayed, so that they are batched."""
 
-REPAIRED_AT_ONCE = 16
+REPAIRS_PER_STEP = 16
 """The limit on chunks that one step reconstructs per fragment."""
 
 LOST_MAX = 10_000
 REMINDERS_MAX = 10_000
 
-MASS_LOSS = 16
+MASS_LOSS_CHUNKS = 16
 """After this many lost chunks, the next scan checks that each fragment's chunk files exist."""
 
 
@@ -57,7 +67,7 @@ class _LocalFragment:
     fragment: Fragment | None
     """The decoded fragment, or None if its row is corrupt."""
 
-    lacking: list[int]
+    missing_stripes: list[int]
     """The stripes whose chunks are missing or damaged."""
 
     is_counted: bool = True
@@ -70,13 +80,15 @@ class FragmentRebalance(ScanningTask):
 
     name = "fragments"
 
-    builder: Builder
+    builder: FragmentBuilder
     meter: UsageMeter
     redundancy: Redundancy
     loss_watchers: list[Callable[[], None]] = attrs.field(factory=list, init=False)
     """Called when a chunk on this disk turns out to be damaged or missing."""
 
-    _lost: BoundedMap[bytes, None] = attrs.field(factory=lambda: BoundedMap(LOST_MAX), init=False)
+    _lost_chunks: BoundedMap[bytes, None] = attrs.field(
+        factory=lambda: BoundedMap(LOST_MAX), init=False
+    )
     """Damaged or missing local chunks that no peer could supply."""
 
     reminders: BoundedMap[Content, None] = attrs.field(
@@ -91,12 +103,12 @@ class FragmentRebalance(ScanningTask):
     )
     """Files whose version an owner's commit has superseded, and that were not encoded since."""
 
-    _suspects: BoundedMap[bytes, None] = attrs.field(
+    _suspect_rows: BoundedMap[bytes, None] = attrs.field(
         factory=lambda: BoundedMap(LOST_MAX), init=False
     )
     """Fragment rows suspected of damage. Only their chunk files are checked for existence."""
 
-    _reported: BoundedMap[bytes, None] = attrs.field(
+    _reported_rows: BoundedMap[bytes, None] = attrs.field(
         factory=lambda: BoundedMap(LOST_MAX), init=False
     )
     """Corrupt rows whose loss all running owners have acknowledged."""
@@ -109,17 +121,17 @@ class FragmentRebalance(ScanningTask):
 
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
-        self.builder.watchers.append(self._built)
+        self.builder.watchers.append(self._fragment_built)
 
-    def look_at(self, bucket_id: bytes, row: bytes) -> None:
+    def schedule_repair(self, bucket_id: bytes, row: bytes) -> None:
         """Queue a fragment for checking, including its chunk files."""
-        self._suspects[row] = None
-        self.add((bucket_id, row))
+        self._suspect_rows[row] = None
+        self.enqueue((bucket_id, row))
         self.wake()
 
     def chunk_lost(self, digest: bytes) -> None:
-        if self.scans and digest not in self._lost:
-            self._lost[digest] = None
+        if self.scans and digest not in self._lost_chunks:
+            self._lost_chunks[digest] = None
             for watcher in self.loss_watchers:
                 watcher()
             for bucket_id in self.scans:  # No index leads from a chunk to its fragment.
@@ -129,7 +141,7 @@ class FragmentRebalance(ScanningTask):
     def begin_scan(self, scan: BucketScan) -> None:
         super().begin_scan(scan)
         losses = self._losses.pop(scan.plan.bucket_id, 0)
-        self._is_deep[scan.plan.bucket_id] = losses >= MASS_LOSS or self.is_hurried()
+        self._is_deep[scan.plan.bucket_id] = losses >= MASS_LOSS_CHUNKS or self.is_hurried()
 
     async def members_changed(self) -> None:
         await super().members_changed()
@@ -141,13 +153,13 @@ class FragmentRebalance(ScanningTask):
         for content, content_rows in zip(contents, rows, strict=True):
             self.reminders.pop(content, None)
             for row in content_rows:
-                self.add((content[0], row))
+                self.enqueue((content[0], row))
 
-    def why_staying(self) -> str:
-        for bucket_id in fragment_rows.bucket_ids(self.plans.records.engine.view()):
-            plan = self.plans.of(bucket_id)
+    def stay_reason(self) -> str:
+        for bucket_id in fragment_rows.list_bucket_ids(self.plans.records.engine.view()):
+            plan = self.plans.plan_for(bucket_id)
             if plan is None or not self.is_finished(plan):
-                reason = self.why_waiting(bucket_id)
+                reason = self.wait_reason(bucket_id)
                 return f"This node must first hand over its erasure-coded data. {reason}".strip()
         return ""
 
@@ -155,7 +167,7 @@ class FragmentRebalance(ScanningTask):
         return self.is_busy()
 
     async def step(self) -> bool:
-        self.builder.drop_unwanted()
+        self.builder.abort_stale_builds()
         is_measuring = await self.meter.step()
         return await super().step() or is_measuring
 
@@ -164,30 +176,33 @@ class FragmentRebalance(ScanningTask):
         bucket_id = scan.plan.bucket_id
 
         def read_rows() -> list[bytes]:
-            rows = fragment_rows.rows_under(records.engine.view(), bucket_id, start)
+            rows = fragment_rows.scan_row_keys(records.engine.view(), bucket_id, start)
             return list(islice(rows, PAGE_ROWS + 1))
 
         rows = await records.preloader.call(read_rows)
         for row in rows[:PAGE_ROWS]:
             if self._is_deep[bucket_id]:
-                self._suspects[row] = None
-            self.add((bucket_id, row))
+                self._suspect_rows[row] = None
+            self.enqueue((bucket_id, row))
         return rows[-1] if len(rows) > PAGE_ROWS else None
 
-    async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
+    async def process_batch(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
         read_batch = partial(
-            self._read, keys, {row for row in keys if row in self._suspects}, set(self._lost)
+            self._read_fragments,
+            keys,
+            {row for row in keys if row in self._suspect_rows},
+            set(self._lost_chunks),
         )
         local_fragments, unread_rows = await self.plans.records.preloader.call(read_batch)
         for local in local_fragments:
             if local.fragment is not None:
-                self._reported.pop(local.row, None)
-            if local.lacking:
-                self._suspects[local.row] = None
+                self._reported_rows.pop(local.row, None)
+            if local.missing_stripes:
+                self._suspect_rows[local.row] = None
             else:
-                self._suspects.pop(local.row, None)
+                self._suspect_rows.pop(local.row, None)
         corrupt_rows = [local.row for local in local_fragments if local.fragment is None]
-        reason = await self._why_keep_corrupt(plan, corrupt_rows) if corrupt_rows else ""
+        reason = await self._recover_corrupt_rows(plan, corrupt_rows) if corrupt_rows else ""
         if damaged_fragments := [
             local for local in local_fragments if not (local.is_counted or reason)
         ]:
@@ -208,27 +223,29 @@ class FragmentRebalance(ScanningTask):
         verdict_maps.append(
             dict.fromkeys(corrupt_rows if reason else (), Verdict("failed", reason))
         )
-        missing_stripes = {local.row: local.lacking for local in local_fragments if local.lacking}
+        missing_stripes = {
+            local.row: local.missing_stripes for local in local_fragments if local.missing_stripes
+        }
         rows_to_repair = [row for row in missing_stripes if row not in surplus]
         verdict_maps.append(
             {
-                row: await self._reconstruct(plan, fragments[row], missing_stripes[row])
+                row: await self._reconstruct_chunks(plan, fragments[row], missing_stripes[row])
                 for row in rows_to_repair
             }
         )
-        verdict_maps.append(await self._report(plan, fragments))
+        verdict_maps.append(await self._report_fragments(plan, fragments))
         return {
-            row: worst([verdicts[row] for verdicts in verdict_maps if row in verdicts])
+            row: worst_verdict([verdicts[row] for verdicts in verdict_maps if row in verdicts])
             for row in {row for verdicts in verdict_maps for row in verdicts}
         }
 
-    def _built(self, build: Build) -> None:
+    def _fragment_built(self, build: FragmentBuild) -> None:
         bucket_id = build.plan.bucket_id
-        if bucket_id not in self.plans.watched:
+        if bucket_id not in self.plans.watched_buckets:
             self.plans.watch(bucket_id)
-        self.add((bucket_id, build.row), self.clock.seconds() + REPORT_DELAY_S)
+        self.enqueue((bucket_id, build.row), self.clock.seconds() + REPORT_DELAY_S)
 
-    def _read(
+    def _read_fragments(
         self, rows: list[bytes], suspect_rows: set[bytes], lost_chunks: set[bytes]
     ) -> tuple[list[_LocalFragment], list[bytes]]:
         """Read a batch of fragments. Return them and the unread row keys. Thread-safe."""
@@ -244,7 +261,7 @@ class FragmentRebalance(ScanningTask):
                 )
                 continue
             chunk_count += len(fragment.chunks)
-            if local_fragments and chunk_count > CHUNKS_AT_ONCE:
+            if local_fragments and chunk_count > BATCH_CHUNKS_MAX:
                 return local_fragments, rows[index:]
             own_chunks = fragment.own_chunks
             suspect_chunks = (
@@ -255,7 +272,9 @@ class FragmentRebalance(ScanningTask):
                 for n, d in enumerate(suspect_chunks)
                 if d in lost_chunks or not records.chunks.has(d)
             ]
-            is_counted = all(chunk_references.references(view, digest) for digest in own_chunks)
+            is_counted = all(
+                chunk_references.count_references(view, digest) for digest in own_chunks
+            )
             local_fragments.append(_LocalFragment(row, fragment, missing_stripes, is_counted))
         return local_fragments, []
 
@@ -267,25 +286,30 @@ class FragmentRebalance(ScanningTask):
         verdicts = {}
         files = {}
         for row, fragment in surplus.items():
-            if down_members := plans.down(plan.holders(fragment.key)):
-                verdicts[row] = wait_for(down_members)
+            if down_members := plans.down_members(plan.holders(fragment.key)):
+                verdicts[row] = blocked_verdict(down_members)
             else:
                 files[row] = CodedFile(
-                    fragment.key, fragment_rows.split_row(row)[0], fragment.chunks, old_k=fragment.k
+                    fragment.key,
+                    fragment_rows.parse_row_key(row)[0],
+                    fragment.chunks,
+                    old_k=fragment.k,
                 )
-        file_verdicts = await convert(self.client, plan, list(files.values()))
+        file_verdicts = await convert_files(self.client, plan, list(files.values()))
         if not plans.are_current(plan.bucket_id, plan.terms):
             return {}  # Under the new parameters, this member may have confirmed these rows.
         freed_rows = []
         for (row, file), verdict in zip(files.items(), file_verdicts, strict=True):
             if verdict.outcome == "kept" and plans.are_members(plan.holders(file.key)):
                 freed_rows.append(row)
-            verdicts[row] = _unreadable(plan, file.key) if verdict.outcome == "lost" else verdict
+            verdicts[row] = (
+                _unreadable_verdict(plan, file.key) if verdict.outcome == "lost" else verdict
+            )
         if freed_rows:
             await plans.records.submit(partial(_delete_rows, freed_rows), frees_space=True)
         return verdicts
 
-    async def _why_keep_corrupt(self, plan: CodePlan, rows: list[bytes]) -> str:
+    async def _recover_corrupt_rows(self, plan: CodePlan, rows: list[bytes]) -> str:
         """Have corrupt rows rebuilt. Return why they must not be deleted yet, or "".
 
         They may only have been misread, so they stay unless all files are readable without them.
@@ -293,10 +317,10 @@ class FragmentRebalance(ScanningTask):
         await read_from_device(  # This evicts misread pages.
             self.plans.records, lambda view: [view.get(fragment_rows.FRAGMENTS, r) for r in rows]
         )
-        if not all(row in self._reported for row in rows):
+        if not all(row in self._reported_rows for row in rows):
             if reason := await self._report_loss(plan):
                 return reason
-            self._reported.update(dict.fromkeys(rows))
+            self._reported_rows.update(dict.fromkeys(rows))
         survey = await self.redundancy.survey()
         if survey.coded_buckets.get(plan.bucket_id, survey.grade).spare < 0:
             return (
@@ -304,7 +328,7 @@ class FragmentRebalance(ScanningTask):
                 "known to be readable. Run `dynamo scrub` to list the damaged ones."
             )
         for row in rows:
-            self._reported.pop(row, None)
+            self._reported_rows.pop(row, None)
         return ""
 
     async def _report_loss(self, plan: CodePlan) -> str:
@@ -316,14 +340,14 @@ class FragmentRebalance(ScanningTask):
         op = FragmentsLost(plan.bucket_id)
         names = filter(view.is_healthy, self.plans.all_members())
         try:
-            await all_results(view.replica(name).call(op) for name in names)
+            await gather_results(view.replica(name).call(op) for name in names)
         except DynamoError as error:
             return str(error)
         locator = self.epochs.locator
         await locator.node_state.renew_store_epoch(locator.boot)
         return ""
 
-    async def _reconstruct(
+    async def _reconstruct_chunks(
         self, plan: CodePlan, fragment: Fragment, missing_stripes: list[int]
     ) -> Verdict:
         """Reconstruct a batch of a fragment's lost chunks, skipping unrecoverable ones."""
@@ -335,11 +359,11 @@ class FragmentRebalance(ScanningTask):
         reason = ""
         try:
             for number in missing_stripes:
-                if REPAIRED_AT_ONCE in (len(written_chunks), lost_count):
+                if REPAIRS_PER_STEP in (len(written_chunks), lost_count):
                     break
                 await self.throttle()
                 try:
-                    chunk = await self.builder.stripes.make(reader, fragment, number)
+                    chunk = await self.builder.stripes.make_chunk(reader, fragment, number)
                 except FileLost:
                     lost_count += 1
                 else:
@@ -352,22 +376,24 @@ class FragmentRebalance(ScanningTask):
             partial(records.missing_chunks, written_chunks)
         )
         for digest in set(written_chunks).difference(unsynced_chunks):
-            self._lost.pop(digest, None)
-        records.free(written_chunks)  # In case the fragment was purged meanwhile.
+            self._lost_chunks.pop(digest, None)
+        records.free_chunks(written_chunks)  # In case the fragment was purged meanwhile.
         if reason or unsynced_chunks:
             return Verdict("failed", reason or "A reconstructed chunk could not be synced.")
-        if len(written_chunks) == REPAIRED_AT_ONCE:
+        if len(written_chunks) == REPAIRS_PER_STEP:
             return Verdict("later")
-        return Verdict("lost", TOO_FEW) if lost_count else Verdict("kept")
+        return Verdict("lost", TOO_FEW_FRAGMENTS) if lost_count else Verdict("kept")
 
-    async def _report(
+    async def _report_fragments(
         self, plan: CodePlan, fragments: dict[bytes, Fragment]
     ) -> dict[bytes, Verdict]:
         """Report fragments to their purge leaders. Return verdicts for failed reports."""
         plans = self.plans
         verdicts = {}
-        if (down_members := plans.down(plans.all_members())) and plan.bucket_id in self.scans:
-            self.scans[plan.bucket_id].awaited.update(down_members)
+        if (
+            down_members := plans.down_members(plans.all_members())
+        ) and plan.bucket_id in self.scans:
+            self.scans[plan.bucket_id].awaited_members.update(down_members)
             for row in fragments:
                 self.scans[plan.bucket_id].defer(row)
         is_mixed = not plans.view.protocol.all_support(FULL_CLUSTERS)
@@ -375,7 +401,7 @@ class FragmentRebalance(ScanningTask):
             return {}  # Nothing can be purged until the member returns or the ring change ends.
         contents_by_leader: dict[str, dict[bytes, Content]] = {}
         for row, fragment in fragments.items():
-            content = (plan.bucket_id, fragment.key, fragment_rows.split_row(row)[0])
+            content = (plan.bucket_id, fragment.key, fragment_rows.parse_row_key(row)[0])
             contents_by_leader.setdefault(plans.purge_leader(plan, fragment.key), {})[row] = content
 
         async def report_to_leader(name: str, contents: dict[bytes, Content]) -> None:
@@ -391,11 +417,11 @@ class FragmentRebalance(ScanningTask):
                     {c: None for row, c in contents.items() if row not in confirmed_rows}
                 )
 
-        await all_results(report_to_leader(*report) for report in contents_by_leader.items())
+        await gather_results(report_to_leader(*report) for report in contents_by_leader.items())
         return verdicts
 
 
-def _unreadable(plan: CodePlan, key: bytes) -> Verdict:
+def _unreadable_verdict(plan: CodePlan, key: bytes) -> Verdict:
     """Return the verdict for a fragment that cannot move because its file is unreadable."""
     name = key.partition(b"\0")[0].decode(errors="replace")
     return Verdict(

@@ -16,7 +16,7 @@ from dynamo.features.erasure_coding.scanner import (
     ScanningTask,
     read_page,
     read_versions,
-    worst,
+    worst_verdict,
 )
 from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.record import Record
@@ -32,11 +32,11 @@ class FragmentRepair(ScanningTask):
         """Queue a check of any encoded version that arrived from a peer, as in disk recovery."""
         old_chunk_lists = [version.chunks for version in old.versions if version.coded]
         if any(version.coded and version.chunks not in old_chunk_lists for version in new.versions):
-            self.add((plan.bucket_id, key))
+            self.enqueue((plan.bucket_id, key))
         elif (plan.bucket_id, key) in self.retries:
-            self.add((plan.bucket_id, key))  # A lost file may have been deleted.
+            self.enqueue((plan.bucket_id, key))  # A lost file may have been deleted.
 
-    def lost(self, bucket_id: bytes) -> set[bytes]:
+    def lost_keys(self, bucket_id: bytes) -> set[bytes]:
         """Return the keys that have too few fragments left in the whole cluster."""
         lost_items = (
             item for item, (_, verdict) in self.retries.items() if verdict.outcome == "lost"
@@ -49,11 +49,13 @@ class FragmentRepair(ScanningTask):
         bucket_id = plan.bucket_id
         if scan is None or scan.plan.terms != plan.terms or not self.epochs.are_current():
             return True
-        is_due = scan.cursor is not None or scan.has_overflowed or scan.due <= self.clock.seconds()
-        if is_due or any(map(self.plans.view.is_healthy, scan.awaited)):
+        is_due = (
+            scan.cursor is not None or scan.has_overflowed or scan.due_at <= self.clock.seconds()
+        )
+        if is_due or any(map(self.plans.view.is_healthy, scan.awaited_members)):
             return True
-        lost_keys = self.lost(bucket_id)
-        queued_lost_count = sum((bucket_id, key) in self.queue.due for key in lost_keys)
+        lost_keys = self.lost_keys(bucket_id)
+        queued_lost_count = sum((bucket_id, key) in self.queue.due_times for key in lost_keys)
         is_working = not lost_keys.issuperset(self._in_progress.get(bucket_id, ()))
         return is_working or self.queue.counts[bucket_id] > queued_lost_count
 
@@ -68,10 +70,10 @@ class FragmentRepair(ScanningTask):
         )
         for key, versions in page:
             if any(version.coded for version in versions):
-                self.add((bucket_id, key))
+                self.enqueue((bucket_id, key))
         return next_key
 
-    async def work(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
+    async def process_batch(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
         plans = self.plans
         records = self.plans.records
         keys = [key for key in keys if plans.view.name in plans.owners(plan, key)]
@@ -86,7 +88,7 @@ class FragmentRepair(ScanningTask):
         ]
         verdicts = {key: [Verdict("later")] for key in keys if key not in versions_by_key}
         for file, verdict in zip(
-            files, await self.client.ask(plan, files, frees=False), strict=True
+            files, await self.client.request_fragments(plan, files, frees=False), strict=True
         ):
             verdicts.setdefault(file.key, []).append(verdict)
-        return {key: worst(key_verdicts) for key, key_verdicts in verdicts.items()}
+        return {key: worst_verdict(key_verdicts) for key, key_verdicts in verdicts.items()}

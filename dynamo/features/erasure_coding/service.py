@@ -13,16 +13,16 @@ from dynamo.features.erasure_coding.chunk_lookup import ChunkLookup
 from dynamo.features.erasure_coding.conversion import Conversion
 from dynamo.features.erasure_coding.downloads import CodedDownloads
 from dynamo.features.erasure_coding.forecasts import Forecasts
-from dynamo.features.erasure_coding.fragment_builder import Builder
+from dynamo.features.erasure_coding.fragment_builder import FragmentBuilder
 from dynamo.features.erasure_coding.garbage_collection import FragmentCollector
-from dynamo.features.erasure_coding.holder import Holder
-from dynamo.features.erasure_coding.plans import Plans
-from dynamo.features.erasure_coding.reader import Readers, RecentChunks
+from dynamo.features.erasure_coding.holder import FragmentHolder
+from dynamo.features.erasure_coding.plans import PlanRegistry
+from dynamo.features.erasure_coding.reader import ReaderContext, RecentChunks
 from dynamo.features.erasure_coding.rebalance import FragmentRebalance
 from dynamo.features.erasure_coding.repair import FragmentRepair
 from dynamo.features.erasure_coding.status import CodeStatus
 from dynamo.features.erasure_coding.store_epochs import StoreEpochs
-from dynamo.features.erasure_coding.stripes import Stripes
+from dynamo.features.erasure_coding.stripes import StripeCoder
 from dynamo.features.erasure_coding.usage import UsageMeter
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
@@ -36,9 +36,9 @@ from dynamo.kernel.wire.message import AnyRequest
 
 def build_downloads(replicas: Replicas, env: Environment) -> CodedDownloads:
     """Build the read path, which the coordinator needs before the rest of the feature exists."""
-    plans = Plans(replicas.view, replicas.replication.records)
+    plans = PlanRegistry(replicas.view, replicas.replication.records)
     timeout = replicas.buckets.defaults.timeout
-    readers = Readers(plans, env.reactor, env.in_thread, timeout)
+    readers = ReaderContext(plans, env.reactor, env.in_thread, timeout)
     return CodedDownloads(readers)
 
 
@@ -55,7 +55,7 @@ class ErasureCoding:
         clock = readers.clock
         plans = self.plans
         records = kernel.storage.records
-        self.builder = Builder(readers, Stripes(readers), records, replica.local)
+        self.builder = FragmentBuilder(readers, StripeCoder(readers), records, replica.local)
         meter = UsageMeter(plans, clock)
         capacity = ConversionCapacity(plans, self.builder, kernel.coordinator.bodies)
         epochs = StoreEpochs(kernel.redundancy.locator)
@@ -71,7 +71,9 @@ class ErasureCoding:
             self.rebalance.reminders,
             self.rebalance.superseded,
         )
-        self.holder = Holder(plans, self.builder, capacity, self.rebalance, replica.admission)
+        self.holder = FragmentHolder(
+            plans, self.builder, capacity, self.rebalance, replica.admission
+        )
         self.tasks = (self.coding, self.rebuilding, self.rebalance, self.freeing)
         self.status = CodeStatus(
             plans, self.coding, self.rebuilding, self.rebalance, self.freeing, self.holder
@@ -89,7 +91,7 @@ class ErasureCoding:
         background.add(*self.tasks)
         background.corruption_repair.rebuilders.append(self.rebalance)
         background.bucket_cleanup.isolated.fragments = readers
-        background.transfer.kept_data.append(self.rebalance)
+        background.transfer.drained_data.append(self.rebalance)
         kernel.env.metrics.add_gauges(self.status.readings)
         epochs.watchers += self.rebuilding.store_changed, self.rebalance.store_changed
         self.checkpoint = Checkpoint(kernel, *self.tasks)
@@ -100,18 +102,20 @@ class ErasureCoding:
         compute = self.builder.stripes.compute_for_peer
         return {
             messages.BuildInTurn: lambda op: Deferred.fromCoroutine(self.holder.build_in_turn(op)),
-            messages.KeepFragments: lambda op: Deferred.fromCoroutine(self.holder.keep(op)),
+            messages.KeepFragments: lambda op: Deferred.fromCoroutine(
+                self.holder.keep_fragments(op)
+            ),
             messages.ComputeChunk: lambda op: Deferred.fromCoroutine(compute(op)),
             messages.FragmentsLost: self._fragments_lost,
-            messages.FindChunks: lambda op: Deferred.fromCoroutine(lookup.find(op)),
+            messages.FindChunks: lambda op: Deferred.fromCoroutine(lookup.find_chunks(op)),
             messages.NameFragments: lambda op: Deferred.fromCoroutine(
                 self.freeing.receive_report(op)
             ),
-            messages.FragmentCheck: self.freeing.check,
-            messages.FragmentPurge: self.freeing.purge,
-            messages.BucketsFreed: self.freeing.are_freed,
-            messages.ReadCoding: lambda op: Deferred.fromCoroutine(self.status.describe_own(op)),
-            messages.ListFragments: lookup.describe,
+            messages.FragmentCheck: self.freeing.handle_check,
+            messages.FragmentPurge: self.freeing.handle_purge,
+            messages.BucketsFreed: self.freeing.handle_buckets_freed,
+            messages.ReadCoding: lambda op: Deferred.fromCoroutine(self.status.report_progress(op)),
+            messages.ListFragments: lookup.list_fragments,
         }
 
     def _fragments_lost(self, op: messages.FragmentsLost) -> messages.YesReply:
@@ -124,12 +128,12 @@ class ErasureCoding:
         self.checkpoint.invalidate(txn)
 
     def after_commit(self, changes: Sequence[RecordChange]) -> None:
-        for bucket_id, key, old, new in changes if self.plans.watched else ():
-            if bucket_id not in self.plans.watched:
+        for bucket_id, key, old, new in changes if self.plans.watched_buckets else ():
+            if bucket_id not in self.plans.watched_buckets:
                 continue
             old = old or EMPTY
             if any(v.chunks for v in old.versions + new.versions) and (
-                plan := self.plans.of(bucket_id)
+                plan := self.plans.plan_for(bucket_id)
             ):
                 for task in (self.coding, self.rebuilding, self.freeing):
                     task.record_changed(plan, key, old, new)

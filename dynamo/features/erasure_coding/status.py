@@ -9,7 +9,7 @@ import attrs
 
 from dynamo.features.erasure_coding.conversion import Conversion
 from dynamo.features.erasure_coding.garbage_collection import FragmentCollector
-from dynamo.features.erasure_coding.holder import Holder
+from dynamo.features.erasure_coding.holder import FragmentHolder
 from dynamo.features.erasure_coding.messages import (
     BucketCoding,
     CodingReply,
@@ -17,7 +17,7 @@ from dynamo.features.erasure_coding.messages import (
     ListFragments,
     ReadCoding,
 )
-from dynamo.features.erasure_coding.plans import Plans
+from dynamo.features.erasure_coding.plans import PlanRegistry
 from dynamo.features.erasure_coding.rebalance import FragmentRebalance
 from dynamo.features.erasure_coding.repair import FragmentRepair
 from dynamo.features.erasure_coding.rules import problems
@@ -25,7 +25,7 @@ from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.totals import TIMEOUT_S, CodedTotal, read_totals
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.metrics import Gauge
-from dynamo.kernel.replica.fan_out import ask_members
+from dynamo.kernel.replica.fan_out import query_members
 from dynamo.ops.problems.rules.snapshot import Problem
 
 
@@ -33,32 +33,32 @@ from dynamo.ops.problems.rules.snapshot import Problem
 class CodeStatus:
     """Collects erasure coding status from the local tasks and from peers."""
 
-    plans: Plans
+    plans: PlanRegistry
     coding: Conversion
     rebuilding: FragmentRepair
     rebalance: FragmentRebalance
     freeing: FragmentCollector
-    holder: Holder
+    holder: FragmentHolder
 
-    async def describe_own(self, op: ReadCoding) -> CodingReply:
+    async def report_progress(self, op: ReadCoding) -> CodingReply:
         """Report this member's progress in each bucket."""
-        plans = list(filter(None, map(self.plans.of, self.plans.watched)))
+        plans = list(filter(None, map(self.plans.plan_for, self.plans.watched_buckets)))
         if op.measures:
             await self.rebalance.meter.refresh(plans)
         is_building = bool(self.holder.builder.builds)
-        return CodingReply(tuple(map(self._describe, plans)), is_building)
+        return CodingReply(tuple(map(self._describe_bucket, plans)), is_building)
 
-    def _describe(self, plan: CodePlan) -> BucketCoding:
+    def _describe_bucket(self, plan: CodePlan) -> BucketCoding:
         bucket_id = plan.bucket_id
         scan = self.coding.scans.get(plan.bucket_id)
         total = self.coding.totals.get(bucket_id)
         tasks = (self.rebuilding, self.rebalance, self.coding)
         sizes = [max((total or Counter())[name], 0) for name in ("coded", "stored", "waiting")]
-        reason = next(filter(None, (task.why_waiting(bucket_id) for task in tasks)), "")
+        reason = next(filter(None, (task.wait_reason(bucket_id) for task in tasks)), "")
         is_counted = total is not None and scan is not None and scan.cursor is None
         is_busy = any(task.is_busy() for task in tasks)
         state = is_counted, is_busy, reason, self.rebuilding.is_checking(plan)
-        measurement = self.rebalance.meter.result(plan)
+        measurement = self.rebalance.meter.latest_result(plan)
         usage = None if measurement is None else measurement.usage
         return BucketCoding(bucket_id, sizes[0], sizes[1], sizes[2], *state, usage)
 
@@ -72,32 +72,32 @@ class CodeStatus:
         op = ListFragments(plan.bucket_id, key)
         view = self.plans.view
         healthy_members = filter(view.is_healthy, self.plans.all_members())
-        return (await ask_members(view, self.coding.clock, healthy_members, op, TIMEOUT_S))[0]
+        return (await query_members(view, self.coding.clock, healthy_members, op, TIMEOUT_S))[0]
 
     def problems(self) -> Iterator[Problem]:
         view = self.plans.view
-        if reason := self.freeing.why_waiting():
+        if reason := self.freeing.wait_reason():
             yield problems.freeing_waits(host_of(view.name), reason)
-        for plan in filter(None, map(self.plans.of, self.coding.totals)):
+        for plan in filter(None, map(self.plans.plan_for, self.coding.totals)):
             name = plan.bucket.name
             total = self.coding.totals[plan.bucket_id]
-            if total["waiting"] > 0 and (reason := self.coding.why_waiting(plan.bucket_id)):
+            if total["waiting"] > 0 and (reason := self.coding.wait_reason(plan.bucket_id)):
                 yield problems.coding_waits(name, total["waiting"], reason)
-            if self.rebalance.client.full and (
-                reason := self.rebalance.why_waiting(plan.bucket_id)
+            if self.rebalance.client.full_holders and (
+                reason := self.rebalance.wait_reason(plan.bucket_id)
             ):
                 yield problems.conversion_waits(name, reason)
 
     def readings(self) -> Iterator[Gauge]:
         """Yield this member's metrics, if any bucket uses erasure coding."""
-        if not self.plans.watched:
+        if not self.plans.watched_buckets:
             return
-        totals = [(t, p) for i, t in self.coding.totals.items() if (p := self.plans.of(i))]
+        totals = [(t, p) for i, t in self.coding.totals.items() if (p := self.plans.plan_for(i))]
         sizes = {
             (state,): sum(total[state] for total, plan in totals if plan.k > 1)
             for state in ("coded", "waiting")
         }
         builder = self.holder.builder
         yield Gauge("large_file_bytes", sizes, ("state",))
-        yield Gauge("fragments_built", {(): builder.built}, counter=True)
-        yield Gauge("chunks_computed", {(): builder.readers.computed}, counter=True)
+        yield Gauge("fragments_built", {(): builder.built_count}, counter=True)
+        yield Gauge("chunks_computed", {(): builder.readers.decoded_count}, counter=True)

@@ -18,7 +18,7 @@ class StoreEpochs:
     """Polls each member's store epoch, an id that changes when its store may have lost data."""
 
     locator: Locator
-    known: dict[str, str] = attrs.field(factory=dict)
+    by_member: dict[str, str] = attrs.field(factory=dict)
     watchers: list[Callable[[], None]] = attrs.field(factory=list)
     """Callbacks that run when a member is first seen, or reports a different store epoch."""
 
@@ -45,11 +45,13 @@ class StoreEpochs:
             if protocol.version_of(name) < REDUNDANCY_REPORTS:
                 epochs[name] = str(incarnation)  # Without epochs, any restart may have lost data.
         if names := sorted(self._unconfirmed - epochs.keys()):
-            replies = await self.locator.ask(dict.fromkeys(names, InspectFiles()), TIMEOUT_S)
+            replies = await self.locator.query_members(
+                dict.fromkeys(names, InspectFiles()), TIMEOUT_S
+            )
             epochs |= {name: reply.store_epoch for name, reply in replies.items()}
         if members == self._members:
             self._unconfirmed -= epochs.keys()
-        if not epochs.items() <= self.known.items():
-            self.known |= epochs
+        if not epochs.items() <= self.by_member.items():
+            self.by_member |= epochs
             for watcher in self.watchers:
                 watcher()

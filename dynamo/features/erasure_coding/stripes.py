@@ -16,19 +16,19 @@ import attrs
 
 from dynamo.errors import BadRequest, MissingChunks
 from dynamo.features.erasure_coding.messages import ComputeChunk, ComputedReply, Source
-from dynamo.features.erasure_coding.parity import compute, make_parity
-from dynamo.features.erasure_coding.reader import FragmentReader, Readers
+from dynamo.features.erasure_coding.parity import compute_chunk, make_parity
+from dynamo.features.erasure_coding.reader import FragmentReader, ReaderContext
 from dynamo.features.erasure_coding.rules.scheme import K_MAX, M_MAX
 from dynamo.features.erasure_coding.rules.tail_split import cut_stripe, longest_chunk, may_cut
-from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
+from dynamo.kernel.coordinator.bodies.downloads import CHUNK_HEDGE_DELAY_S
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.model.formats.fragments import Cut, Fragment
-from dynamo.kernel.quorum.poll import Poll
-from dynamo.kernel.replica.fan_out import ask_members
-from dynamo.kernel.storage.disk.chunks import digest_of, verify
+from dynamo.kernel.quorum.poll import ScatterGather
+from dynamo.kernel.replica.fan_out import query_members
+from dynamo.kernel.storage.disk.chunks import digest_of, verify_digest
 from dynamo.runtime.memory_budget import MemoryLease
 
-COMPUTE_S = 2 * SILENT_S
+COMPUTE_TIMEOUT_S = 2 * CHUNK_HEDGE_DELAY_S
 """The timeout of `ComputeChunk`, in seconds."""
 
 
@@ -46,12 +46,14 @@ class StripeChunk(NamedTuple):
 
 
 @attrs.define(eq=False)
-class Stripes:
+class StripeCoder:
     """Computes stripe chunks for local builds and for peers."""
 
-    readers: Readers
+    readers: ReaderContext
 
-    async def make(self, reader: FragmentReader, fragment: Fragment, number: int) -> StripeChunk:
+    async def make_chunk(
+        self, reader: FragmentReader, fragment: Fragment, number: int
+    ) -> StripeChunk:
         """Return a fragment's verified chunk of stripe `number`. Raises `MissingChunks`."""
         k = fragment.k
         index = fragment.index
@@ -60,20 +62,20 @@ class Stripes:
         input_digests = digests if may_be_cut or index >= k else digests[index : index + 1]
         if not input_digests:
             return StripeChunk()
-        await reader.look_for(input_digests[0])
-        is_known, cut = _known_cut(reader, fragment, digests) if may_be_cut else (True, None)
+        await reader.locate_chunk(input_digests[0])
+        is_known, cut = _find_known_cut(reader, fragment, digests) if may_be_cut else (True, None)
         if is_known and (
-            chunk := await self._get(reader, k, index, cut.pieces if cut else digests)
+            chunk := await self._request_chunk(reader, k, index, cut.pieces if cut else digests)
         ):
             return chunk._replace(cut=cut)
-        with await self._take_memory(k):
+        with await self._reserve_memory(k):
             chunks = await reader.fetch_all(input_digests)
             if index < k and not may_be_cut:
                 return StripeChunk(input_digests[0], chunks[0])
-            compute_locally = partial(_make_here, fragment, may_be_cut, digests, chunks)
+            compute_locally = partial(_compute_locally, fragment, may_be_cut, digests, chunks)
             return await self.readers.in_thread(compute_locally)
 
-    async def _get(
+    async def _request_chunk(
         self, reader: FragmentReader, k: int, index: int, chunks: tuple[bytes, ...]
     ) -> StripeChunk | None:
         """Have one member read or compute chunk `index` of a stripe. Return None on failure."""
@@ -87,7 +89,7 @@ class Stripes:
         if (delegation := _find_helper(reader, k, index, chunks)) is None:
             return None
         helper, op = delegation
-        replies, errors = await ask_members(view, clock, [helper], op, COMPUTE_S)
+        replies, errors = await query_members(view, clock, [helper], op, COMPUTE_TIMEOUT_S)
         if (reply := replies.get(helper)) is not None:
             digest = chunks[index] if index < k else reply.digest
             if await self.readers.in_thread(partial(digest_of, reply.data)) == digest:
@@ -104,28 +106,28 @@ class Stripes:
             0 <= index < op.k + M_MAX for index in (op.index, *indexes)
         ):
             raise BadRequest("bad_fragment", "These chunks do not form a stripe.")
-        poll = Poll[tuple[str, int], bytes](self.readers.clock)
-        with await self._take_memory(op.k):
+        poll = ScatterGather[tuple[str, int], bytes](self.readers.clock)
+        with await self._reserve_memory(op.k):
             for source in op.sources:
                 pending_read = view.replica(source.holder).read_chunk(
                     source.digest, 0, source.size or None
                 )
-                poll.ask((source.holder, source.index), pending_read)
-            await poll.wait(SILENT_S)
-            inputs = {index: data for (_, index), data in poll.answers.items()}
+                poll.track((source.holder, source.index), pending_read)
+            await poll.wait(CHUNK_HEDGE_DELAY_S)
+            inputs = {index: data for (_, index), data in poll.responses.items()}
             if missing_digests := [
                 source.digest for source in op.sources if source.index not in inputs
             ]:
                 raise MissingChunks(tuple(missing_digests))
-            self.readers.computed += op.index < op.k
+            self.readers.decoded_count += op.index < op.k
             return await self.readers.in_thread(partial(_compute_for_peer, op, inputs))
 
-    async def _take_memory(self, k: int) -> MemoryLease:
+    async def _reserve_memory(self, k: int) -> MemoryLease:
         """Reserve memory for a stripe, ISA-L's copy of it, and the result."""
         return await self.readers.plans.view.transfers.take(2 * (k + 1) * CHUNK_BYTES)
 
 
-def _known_cut(
+def _find_known_cut(
     reader: FragmentReader, fragment: Fragment, last_stripe: tuple[bytes, ...]
 ) -> tuple[bool, Cut | None]:
     """Return whether other fragments reveal the last stripe's layout, and its split if any.
@@ -157,7 +159,7 @@ def _find_helper(
     if len(inputs := inputs[: len(chunks)]) < len(chunks):
         return None
     counts = Counter(name for _, holders in inputs for name in holders)
-    local_name = reader.shared.plans.view.name
+    local_name = reader.context.plans.view.name
     helper = max(
         counts, key=lambda n: (counts[n], n == local_name, digest_of(n.encode() + chunks[0]))
     )
@@ -171,14 +173,14 @@ def _find_helper(
 def _compute_for_peer(op: ComputeChunk, inputs: dict[int, bytes]) -> ComputedReply:
     if op.index < op.k:
         padding = dict.fromkeys(range(len(inputs), op.k), b"")
-        return ComputedReply(compute(inputs | padding, op.index)[: op.size])
+        return ComputedReply(compute_chunk(inputs | padding, op.index)[: op.size])
     # New parity has no known digest to check against, so verify its inputs.
-    chunks = [verify(source.digest, inputs[source.index]) for source in op.sources]
+    chunks = [verify_digest(source.digest, inputs[source.index]) for source in op.sources]
     parity = make_parity(chunks, op.k, op.index)
     return ComputedReply(parity, digest_of(parity), tuple(map(len, chunks)))
 
 
-def _make_here(
+def _compute_locally(
     fragment: Fragment, may_be_cut: bool, digests: Sequence[bytes], chunks: Sequence[bytes]
 ) -> StripeChunk:
     k = fragment.k

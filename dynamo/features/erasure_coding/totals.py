@@ -10,7 +10,7 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.features.erasure_coding.messages import BucketCoding, FragmentUsage, ReadCoding
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.replica.fan_out import ask_members
+from dynamo.kernel.replica.fan_out import query_members
 
 TIMEOUT_S = 2.0
 """The timeout of status requests, in seconds."""
@@ -20,19 +20,19 @@ TIMEOUT_S = 2.0
 class CodedTotal:
     """The large files of a bucket on all members, in bytes. Each file counts once."""
 
-    coded: int
-    saved: int
+    coded_bytes: int
+    saved_bytes: int
     """The disk space saved compared with replication."""
 
     is_measured: bool
-    """False if `saved` is an estimate."""
+    """False if `saved_bytes` is an estimate."""
 
-    waiting: int
+    waiting_bytes: int
     is_exact: bool
     is_busy: bool
-    why: str
+    wait_reason: str
     is_checking: bool
-    owned: Mapping[str, int]
+    owned_bytes: Mapping[str, int]
     """The size of the coded files whose records each member owns."""
 
     usages: Mapping[str, FragmentUsage]
@@ -46,9 +46,9 @@ class CodedTotal:
         """The estimated size of the coded files after deduplication and compression."""
         usages = [usage for usage in self.usages.values() if usage.referenced and usage.data]
         if not usages:
-            return self.coded
+            return self.coded_bytes
         stored_bytes = sum(usage.replicas * usage.data_stored / usage.data for usage in usages)
-        return self.coded * stored_bytes / sum(usage.referenced for usage in usages)
+        return self.coded_bytes * stored_bytes / sum(usage.referenced for usage in usages)
 
 
 async def read_totals(
@@ -58,7 +58,7 @@ async def read_totals(
     ring = view.ring
     partition_counts = {member.name: ring.partitions_owned(member.name) for member in ring.members}
     healthy_members = filter(view.is_healthy, partition_counts)
-    replies, _ = await ask_members(view, clock, healthy_members, ReadCoding(measures), TIMEOUT_S)
+    replies, _ = await query_members(view, clock, healthy_members, ReadCoding(measures), TIMEOUT_S)
     share = sum(partition_counts[name] for name in replies) / max(sum(partition_counts.values()), 1)
     reports_by_bucket: dict[bytes, dict[str, BucketCoding]] = {}
     for name, reply in replies.items():
@@ -70,16 +70,18 @@ async def read_totals(
         reports = reports_by_member.values()
         copies_seen = max(min(plan.copies, len(ring.hosts)) * share, 1.0)
         totals[plan.bucket_id] = CodedTotal(
-            coded=round(sum(report.coded for report in reports) / copies_seen),
-            saved=_saved_bytes(plan, list(reports), min(plan.copies, len(ring.hosts)), copies_seen),
+            coded_bytes=round(sum(report.coded for report in reports) / copies_seen),
+            saved_bytes=_saved_bytes(
+                plan, list(reports), min(plan.copies, len(ring.hosts)), copies_seen
+            ),
             is_measured=measures
             and all(report.usage and report.usage.is_exact for report in reports),
-            waiting=round(sum(report.waiting for report in reports) / copies_seen),
+            waiting_bytes=round(sum(report.waiting for report in reports) / copies_seen),
             is_exact=sum(report.is_counted for report in reports) == len(partition_counts),
             is_busy=any(report.is_busy for report in reports),
-            why=next((report.why for report in reports if report.why), ""),
+            wait_reason=next((report.why for report in reports if report.why), ""),
             is_checking=any(report.is_checking for report in reports),
-            owned={name: report.coded for name, report in reports_by_member.items()},
+            owned_bytes={name: report.coded for name, report in reports_by_member.items()},
             usages={
                 name: report.usage for name, report in reports_by_member.items() if report.usage
             },

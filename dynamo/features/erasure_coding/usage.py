@@ -14,7 +14,7 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.features.erasure_coding.messages import FragmentUsage
-from dynamo.features.erasure_coding.plans import Plans
+from dynamo.features.erasure_coding.plans import PlanRegistry
 from dynamo.features.erasure_coding.rules.placement import CodePlan, Terms
 from dynamo.features.erasure_coding.rules.sampling import ChunkSample
 from dynamo.kernel.model.formats.fragments import Fragment
@@ -35,7 +35,7 @@ REST_PER_STEP_S = 0.5
 """Seconds for which a result is reused, for each step that it took beyond `PROMPT_STEPS`."""
 
 
-class Measured(NamedTuple):
+class UsageResult(NamedTuple):
     """The measured disk usage of one bucket."""
 
     terms: Terms
@@ -53,7 +53,7 @@ class _Measurement:
 
     steps: int = 0
     _cursor: bytes | None = b""
-    _held: ChunkSample[bool] = attrs.field(factory=ChunkSample)
+    _fragments: ChunkSample[bool] = attrs.field(factory=ChunkSample)
     """Sampled fragment chunks: whether each is data."""
 
     _replicas: ChunkSample[float] = attrs.field(factory=ChunkSample)
@@ -61,13 +61,13 @@ class _Measurement:
 
     _sums: Counter[str] = attrs.field(factory=Counter)
 
-    def step(self) -> Measured | None:
+    def step(self) -> UsageResult | None:
         """Do a bounded piece of work, in any thread. Return the result when it is complete."""
         self.steps += 1
         if self._cursor is not None:
             self._cursor = self._read_rows(self._cursor)
             return None
-        sample = self._held
+        sample = self._fragments
         sums = self._sums
         for digest in list(islice(sample.values, READS_PER_STEP)):
             is_data = sample.values.pop(digest)
@@ -83,29 +83,31 @@ class _Measurement:
         is_exact = sample.weight == self._replicas.weight == 1
         sizes = sums["stored"], sums["data"], sums["data_stored"], replica_bytes
         free_bytes = self.records.chunks.free_bytes()
-        return Measured(
+        return UsageResult(
             self.plan.terms, FragmentUsage(*sizes, is_exact, sums["referenced"], free_bytes)
         )
 
     def _read_rows(self, start: bytes) -> bytes | None:
         view = self.records.engine.view()
         chunk_count = 0
-        rows = fragment_rows.rows_under(view, self.plan.bucket_id, start)
+        rows = fragment_rows.scan_row_keys(view, self.plan.bucket_id, start)
         for number, row in enumerate(list(islice(rows, READS_PER_STEP + 1))):
             if number == READS_PER_STEP or chunk_count > CHUNKS_PER_STEP:
                 return row
             if (fragment := fragment_rows.read_intact_row(view, row)) is not None:
-                self._add(view, row, fragment)
+                self._add_fragment(view, row, fragment)
                 chunk_count += len(fragment.chunks)
         return None
 
-    def _add(self, view: View, row: bytes, fragment: Fragment) -> None:
+    def _add_fragment(self, view: View, row: bytes, fragment: Fragment) -> None:
         plan = self.plan
         for digest in fragment.own_chunks:
-            self._held.add(digest, fragment.index < fragment.k)
-        if row != next(iter(fragment_rows.rows_under(view, row[:-2]))):
+            self._fragments.add(digest, fragment.index < fragment.k)
+        if row != next(iter(fragment_rows.scan_row_keys(view, row[:-2]))):
             return  # The file was counted with its first local fragment.
-        record = record_rows.look(view, record_rows.RECORDS, plan.bucket_id, fragment.key).record
+        record = record_rows.read_stored(
+            view, record_rows.RECORDS, plan.bucket_id, fragment.key
+        ).record
         for version in record.versions:
             if version.coded and version.chunks == fragment.chunks:
                 self._sums["referenced"] += version.size
@@ -117,16 +119,16 @@ class _Measurement:
 class UsageMeter:
     """Runs and caches this member's usage measurements."""
 
-    plans: Plans
+    plans: PlanRegistry
     clock: IReactorTime
-    _results: dict[bytes, Measured] = attrs.field(factory=dict)
-    _valid: dict[bytes, tuple[int, float]] = attrs.field(factory=dict)
+    _results: dict[bytes, UsageResult] = attrs.field(factory=dict)
+    _validity: dict[bytes, tuple[int, float]] = attrs.field(factory=dict)
     """For each result, the number of commits that it reflects, and until when it is reused."""
 
-    _running: dict[bytes, _Measurement] = attrs.field(factory=dict)
-    _turn: Lock = attrs.field(factory=Lock)
+    _measurements: dict[bytes, _Measurement] = attrs.field(factory=dict)
+    _lock: Lock = attrs.field(factory=Lock)
 
-    def result(self, plan: CodePlan) -> Measured | None:
+    def latest_result(self, plan: CodePlan) -> UsageResult | None:
         """Return the latest result under this plan, or None if there is none yet."""
         result = self._results.get(plan.bucket_id)
         return result if result is not None and result.terms == plan.terms else None
@@ -135,32 +137,32 @@ class UsageMeter:
         """Measure those of the buckets whose results are out of date, and wait briefly for it."""
         records = self.plans.records
         now = self.clock.seconds()
-        for bucket_id in self._results.keys() - self.plans.watched.keys():
-            del self._results[bucket_id], self._valid[bucket_id]
+        for bucket_id in self._results.keys() - self.plans.watched_buckets.keys():
+            del self._results[bucket_id], self._validity[bucket_id]
         free_bytes = await records.preloader.call(records.chunks.free_bytes)
         for plan in plans:
-            commits, valid_until = self._valid.get(plan.bucket_id, (0, 0.0))
-            last_result = self.result(plan)
+            commits, valid_until = self._validity.get(plan.bucket_id, (0, 0.0))
+            last_result = self.latest_result(plan)
             is_current = last_result and (commits, last_result.usage.free) == (
                 records.committer.commits,
                 free_bytes,
             )
             if last_result is None or (not is_current and now >= valid_until):
                 measurement = _Measurement(plan, records, records.committer.commits)
-                self._running.setdefault(plan.bucket_id, measurement)
+                self._measurements.setdefault(plan.bucket_id, measurement)
         for _ in range(PROMPT_STEPS * len(plans)):
             if self.clock.seconds() >= now + PROMPT_S or not await self.step():
                 break
 
     async def step(self) -> bool:
         """Advance the measurement that has had the fewest steps. Return False if there is none."""
-        async with self._turn:
-            if not self._running:
+        async with self._lock:
+            if not self._measurements:
                 return False
-            bucket_id, measurement = min(self._running.items(), key=lambda item: item[1].steps)
+            bucket_id, measurement = min(self._measurements.items(), key=lambda item: item[1].steps)
             if (result := await self.plans.records.preloader.call(measurement.step)) is not None:
                 rest_s = REST_PER_STEP_S * max(measurement.steps - PROMPT_STEPS, 0)
                 self._results[bucket_id] = result
-                self._valid[bucket_id] = measurement.commits, self.clock.seconds() + rest_s
-                del self._running[bucket_id]
+                self._validity[bucket_id] = measurement.commits, self.clock.seconds() + rest_s
+                del self._measurements[bucket_id]
             return True

@@ -10,26 +10,33 @@ from msgspec import UNSET, UnsetType
 
 from dynamo.errors import AccessDenied, BadRequest
 from dynamo.features.feed.rules.changes import PAGE_MAX, Change, Feed, PositionExpired
-from dynamo.features.versioning.api import bucket_name
-from dynamo.http.errors import Answer, json_answer
+from dynamo.features.versioning.api import decode_bucket_name
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, about, describe
+from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.model.formats.authors import Author
 from dynamo.kernel.model.names import check_prefix
-from dynamo.rest.parameters import PAGE_LIMIT, PREFIX, SECONDS, Moment, read_count, read_query
+from dynamo.rest.parameters import (
+    PAGE_LIMIT,
+    PREFIX_PARAMETER,
+    SECONDS,
+    Timestamp,
+    read_count,
+    read_query,
+)
 from dynamo.rest.permissions import permissions_of
 from dynamo.text.timestamps import timestamp
 
 WAIT_S_MAX = 60.0
 """Maximum long-poll duration."""
 
-_PARAMETERS: Named = {
-    "after": about(
+_PARAMETERS: ParameterTypes = {
+    "after": documented(
         str, "`next` from the previous page, or `0` to start with all existing files. Default: now."
     ),
-    "wait": about(float, "Seconds to wait for a change, capped at 60.", ge=0, lt=10**9),
-    **PREFIX,
+    "wait": documented(float, "Seconds to wait for a change, capped at 60.", ge=0, lt=10**9),
+    **PREFIX_PARAMETER,
     **PAGE_LIMIT,
 }
 
@@ -40,7 +47,7 @@ class _Change(msgspec.Struct):
     key: str
     event: Literal["stored", "deleted"]
     version: str | None
-    time: Moment
+    time: Timestamp
     order: int
     """A sequence number that increases with each change to the same file."""
 
@@ -72,10 +79,10 @@ class ChangesApi:
         "Changes",
         needs="list",
         query=_PARAMETERS,
-        answers={200: _ChangePage},
+        responses={200: _ChangePage},
         errors=(PositionExpired,),
     )
-    async def list_changes(self, request: Request, bucket: str) -> Answer:
+    async def list_changes(self, request: Request, bucket: str) -> HttpResponse:
         """Read a bucket's changes, or wait for the next one.
 
         Requires an access key with list permission, even in a public bucket.
@@ -83,7 +90,7 @@ class ChangesApi:
         if request.access.kind == "nobody":
             # Anonymous clients must not make nodes retain logs and tombstones.
             raise AccessDenied("access_denied", "Reading the change feed requires an access key.")
-        name = bucket_name(bucket)
+        name = decode_bucket_name(bucket)
         params = read_query(request, _PARAMETERS)
         wait = params.get("wait", "0")
         prefix = check_prefix(params.get("prefix", ""))
@@ -101,7 +108,7 @@ class ChangesApi:
         request.access.confirm()
         permissions_of(request).require("list", name, prefix)
         changes = [_change_json(change) for change in page.changes]
-        return json_answer(_ChangePage(changes, page.next, page.has_more))
+        return json_response(_ChangePage(changes, page.next, page.has_more))
 
 
 def _change_json(change: Change) -> _Change:

@@ -50,16 +50,16 @@ class FileLookup:
     members: set[str]
     """The members that have responded to every request for this page."""
 
-    order: int
+    sequence: int
     """The page's highest sequence number. Members record it, so later pages get higher ones."""
 
     is_late: bool
     """True if the consumer's position is so old that tombstones may have been purged."""
 
-    why_blocked: str = ""
+    blocked_reason: str = ""
     """Why a file's state could not be read, or ""."""
 
-    async def look(self, files: Sequence[bytes]) -> dict[bytes, FileFinding]:
+    async def find_states(self, files: Sequence[bytes]) -> dict[bytes, FileFinding]:
         """Return each file's state, omitting files for which no quorum is available."""
         coordinator = self.coordinator
         bucket_id = self.bucket.bucket_id
@@ -71,7 +71,7 @@ class FileLookup:
         findings: dict[bytes, FileFinding] = {}
         slow_reads: dict[bytes, Deferred[FileFinding | None]] = {}
         in_flight = coordinator.replicas.in_flight
-        with in_flight.work() as epoch:
+        with in_flight.track() as epoch:
             for file, copies in (await self._fetch_copies(owners)).items():
                 finding = self._find_in_copies(file, copies, owners[file], quorum.keeps_latest)
                 if finding is not None:
@@ -98,7 +98,11 @@ class FileLookup:
             log = self.page.logs.get(name)
             offset = log.last if log is not None and log.is_at_end else 0
             op = FeedLook(
-                self.bucket.bucket_id, self.scope, tuple(files_by_member[name]), offset, self.order
+                self.bucket.bucket_id,
+                self.scope,
+                tuple(files_by_member[name]),
+                offset,
+                self.sequence,
             )
             calls[name] = view.replica(name).call(op)
         replies, _ = await gather_replies(self.coordinator.clock, calls, REPLY_TIMEOUT_S)
@@ -139,7 +143,7 @@ class FileLookup:
             file, unchanged_members
         )
         if is_void or (
-            up_to_date_members and self._is_already_known(file, state, witnesses, owners)
+            up_to_date_members and self._is_already_reported(file, state, witnesses, owners)
         ):
             return FileFinding(None, copies)
         is_majority = owners.majorities.is_met
@@ -147,7 +151,7 @@ class FileLookup:
             return None
         return FileFinding(state, copies)
 
-    def _is_already_known(
+    def _is_already_reported(
         self, file: bytes, state: FileState, witnesses: Set[str], owners: PreferenceList
     ) -> bool:
         """Return True if this file state was already reported, or predates the consumer's start."""
@@ -170,7 +174,7 @@ class FileLookup:
     ) -> FileFinding | None:
         """Repair the file on a majority of owners, and read it. Return None on failure."""
         if not owners.majorities.is_met(copies.keys()):
-            self.why_blocked = _explain_blockage(copies, owners)
+            self.blocked_reason = _explain_blockage(copies, owners)
             return None
         intact_copies = {
             name: copy.records for name, copy in copies.items() if copy.records is not None
@@ -184,7 +188,7 @@ class FileLookup:
                     name: records.get(key, EMPTY) for name, records in records_by_member.items()
                 }
                 record_id = (self.bucket.bucket_id, key)
-                await coordinator.replicas.write_back.confirm(
+                await coordinator.replicas.write_back.ensure_majority(
                     record_id, record, replicas, quorum, epoch
                 )
             newest, _ = await find_newest(coordinator.replicas, self.bucket, quorum, file.decode())
@@ -192,7 +196,7 @@ class FileLookup:
             corrupt_members = copies.keys() - intact_copies.keys()
             if not owners.majorities.is_met(set(owners.all_owners) - corrupt_members):
                 return FileFinding(None, copies)  # A repair or later write logs the file again.
-            self.why_blocked = _explain_blockage(copies, owners) or str(error)
+            self.blocked_reason = _explain_blockage(copies, owners) or str(error)
             return None
         if newest is None:
             return FileFinding(merged_records.state("", None), copies)

@@ -13,38 +13,38 @@ from dynamo.features.feed.messages import FeedWake, FeedWakeReply
 
 
 @attrs.define(eq=False)
-class Watch:
+class WakeSignal:
     """A wake-up flag for one consumer, which may be set before `wait` is called."""
 
     _clock: IReactorTime
     _is_woken: bool
-    _done: Deferred[None] | None = None
+    _wakeup: Deferred[None] | None = None
 
     async def wait(self, timeout_s: float) -> bool:
         """Wait up to `timeout_s` for a wake-up. Return False on timeout."""
         if not self._is_woken:
-            self._done = Deferred()
-            await self._done.addTimeout(timeout_s, self._clock, lambda result, seconds: None)
+            self._wakeup = Deferred()
+            await self._wakeup.addTimeout(timeout_s, self._clock, lambda result, seconds: None)
         return self._is_woken
 
     def wake(self) -> None:
         self._is_woken = True
-        if self._done is not None and not self._done.called:
-            self._done.callback(None)
+        if self._wakeup is not None and not self._wakeup.called:
+            self._wakeup.callback(None)
 
 
 @attrs.define(eq=False)
-class Waiters:
+class LongPollWaiters:
     """The long-polling consumers on this node, by bucket id."""
 
     clock: IReactorTime
     is_stopped: bool = False
-    _watches: dict[bytes, dict[Watch, None]] = attrs.field(factory=dict)
+    _watches: dict[bytes, dict[WakeSignal, None]] = attrs.field(factory=dict)
 
     @contextmanager
-    def watch(self, bucket_id: bytes) -> Iterator[Watch]:
+    def watch(self, bucket_id: bytes) -> Iterator[WakeSignal]:
         """Watch a bucket. Enter before querying the members, so that no wake-up is missed."""
-        watch = Watch(self.clock, self.is_stopped)
+        watch = WakeSignal(self.clock, self.is_stopped)
         watches = self._watches.setdefault(bucket_id, {})
         watches[watch] = None
         try:

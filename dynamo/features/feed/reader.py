@@ -11,9 +11,9 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from dynamo.errors import NotOffered, NotReady
+from dynamo.errors import NotReady, UnsupportedFeature
 from dynamo.features.feed.file_lookup import REPLY_TIMEOUT_S, FileLookup
-from dynamo.features.feed.long_polling import Waiters
+from dynamo.features.feed.long_polling import LongPollWaiters
 from dynamo.features.feed.messages import FeedRead
 from dynamo.features.feed.rules.changes import (
     EVERYTHING,
@@ -57,7 +57,7 @@ LOOKUP_FILES_MAX = 128
 LOOKUPS_MAX = 16
 """Maximum concurrent lookup rounds on this node."""
 
-WORK_S = 5.0
+PAGE_BUDGET_S = 5.0
 """Time limit for building one page, including time spent skipping already reported changes."""
 
 POLL_S = 10.0
@@ -68,7 +68,7 @@ RETRY_S = 1.0
 
 
 @attrs.frozen
-class _Outcome:
+class _PageResult:
     changes: tuple[Change, ...]
     position: Position
     has_more: bool
@@ -84,7 +84,7 @@ class FeedReader:
     keep_ms: int
     """The feed's retention: how long a position stays valid."""
 
-    waiters: Waiters
+    waiters: LongPollWaiters
     _lookup_slots: Semaphore = attrs.field(factory=lambda: Semaphore(LOOKUPS_MAX), init=False)
 
     @property
@@ -107,10 +107,10 @@ class FeedReader:
             None if after is None or after == EVERYTHING else decode_position(after, scope)
         )
         bucket_config = await self._subscribe(bucket)
-        position = resume_position or await self._begin(
+        position = resume_position or await self._initial_position(
             bucket_config, scope, with_all=after is not None
         )
-        outcome = _Outcome((), position, False, 0.0)
+        outcome = _PageResult((), position, False, 0.0)
         while after is not None or wait_s:
             with self.waiters.watch(bucket_config.bucket_id) as watch:
                 is_waiting = self._clock.seconds() < started_at + wait_s
@@ -118,7 +118,9 @@ class FeedReader:
                     bucket_config, scope, outcome.position, limit, is_waiting
                 )
                 now = self._clock.seconds()
-                if outcome.changes or now >= started_at + max(wait_s, WORK_S * outcome.has_more):
+                if outcome.changes or now >= started_at + max(
+                    wait_s, PAGE_BUDGET_S * outcome.has_more
+                ):
                     break
                 if outcome.has_more:
                     await self._sleep(0)
@@ -143,7 +145,7 @@ class FeedReader:
         protocol = coordinator.view.protocol
         if not until_ms and not protocol.all_support(HOSTS_AND_FEEDS):
             outdated_hosts = ", ".join(hosts_of(protocol.members_before(HOSTS_AND_FEEDS)))
-            raise NotOffered(
+            raise UnsupportedFeature(
                 f"A feed needs release 0.3 or later on all nodes. Upgrade {outdated_hosts}."
             )
         # The margin limits configuration updates to about one a day.
@@ -159,7 +161,7 @@ class FeedReader:
 
         return await coordinator.change_documents(name, extend_subscription)
 
-    async def _begin(self, bucket: Bucket, scope: Scope, *, with_all: bool) -> Position:
+    async def _initial_position(self, bucket: Bucket, scope: Scope, *, with_all: bool) -> Position:
         """Return a position at the end of all logs. `with_all` adds a scan of existing files."""
         position = Position(bucket.bucket_id, 0, self.coordinator.wall_ms())
         reports = await self._read_logs(position, scope, 1, is_waiting=False)
@@ -174,7 +176,7 @@ class FeedReader:
             skipped_ms=0 if with_all else min(report.now_ms for report in reports.values()),
         )
 
-    def _members(self) -> list[str]:
+    def _ring_members(self) -> list[str]:
         """Return the ring's members, including those of a ring change in progress."""
         view = self.coordinator.view
         rings = [view.ring] if view.second_ring is None else [view.ring, view.second_ring]
@@ -185,7 +187,7 @@ class FeedReader:
     ) -> dict[str, MemberNews]:
         """Read all live members' logs. Raise `NotReady` if fewer than half the nodes respond."""
         view = self.coordinator.view
-        members = self._members()
+        members = self._ring_members()
         # Only a few members log each file, so larger clusters need fewer entries from each.
         member_limit = min(limit, max(LOOKUP_FILES_MAX, 4 * limit // len(members)))
         calls = {}
@@ -209,21 +211,21 @@ class FeedReader:
 
     async def _read_page(
         self, bucket: Bucket, scope: Scope, position: Position, limit: int, is_waiting: bool
-    ) -> _Outcome:
+    ) -> _PageResult:
         if position.bucket_id != bucket.bucket_id:
             raise PositionExpired("This feed cursor belongs to a different or deleted bucket.")
         coordinator = self.coordinator
         requested_ms = self.coordinator.wall_ms()
         reports = await self._read_logs(position, scope, limit, is_waiting=is_waiting)
-        members = self._members()
+        members = self._ring_members()
         page = PageBuilder(position, reports, set(members), limit, with_minor=scope.with_minor)
         is_late = position.since_ms < requested_ms - self.keep_ms
-        if is_late and page.strangers:
+        if is_late and page.unresumable_members:
             retention = format_time(self.keep_ms / 1000)
             raise PositionExpired(
                 f"The feed keeps changes for {retention}, and this position is older."
             )
-        await self._settle(page, is_waiting)
+        await self._wait_to_settle(page, is_waiting)
         first_sequence, high_water_mark = allocate_sequence_numbers(reports, position.order, limit)
         lookup = FileLookup(
             coordinator, bucket, scope, page, set(reports), high_water_mark, is_late
@@ -236,29 +238,31 @@ class FeedReader:
             n not in reports and may_be_up(coordinator.view, n) for n in members
         ):
             pause_s = RETRY_S
-        changes = _changes_of(page, bucket, first_sequence, requested_ms)
-        outcome = _Outcome(changes, next_position, has_more, pause_s, page.is_complete)
-        if lookup.why_blocked and len(outcome.changes) < limit:
+        changes = _page_changes(page, bucket, first_sequence, requested_ms)
+        outcome = _PageResult(changes, next_position, has_more, pause_s, page.is_complete)
+        if lookup.blocked_reason and len(outcome.changes) < limit:
             outcome = await self._read_ahead(lookup, outcome, limit - len(outcome.changes))
-        if page.is_blocked and not (page.has_moved or outcome.has_more):
+        if page.is_blocked and not (page.has_advanced or outcome.has_more):
             raise NotReady(
                 "The change feed is temporarily unavailable. "
-                f"{lookup.why_blocked or 'A node is unresponsive.'}"
+                f"{lookup.blocked_reason or 'A node is unresponsive.'}"
             )
         return outcome
 
     async def _look_up_files(self, lookup: FileLookup) -> None:
         """Look up a page's files until the page is complete or its time budget is spent."""
         page = lookup.page
-        deadline = self._clock.seconds() + WORK_S
+        deadline = self._clock.seconds() + PAGE_BUDGET_S
         while (
             self._clock.seconds() < deadline
             and (files := page.next_files(LOOKUP_FILES_MAX)) is not None
         ):
-            page.take(await self._lookup_slots.run(lookup.look, files))
+            page.apply_findings(await self._lookup_slots.run(lookup.find_states, files))
             await self._sleep(0)  # Yield to the reactor, since local lookups may be synchronous.
 
-    async def _read_ahead(self, lookup: FileLookup, outcome: _Outcome, limit: int) -> _Outcome:
+    async def _read_ahead(
+        self, lookup: FileLookup, outcome: _PageResult, limit: int
+    ) -> _PageResult:
         """Extend a page with the changes logged after an unreadable file that blocks the cursor."""
         start = lookup.page.read_ahead_position(outcome.position)
         scope = lookup.scope
@@ -276,26 +280,28 @@ class FeedReader:
             with_minor=scope.with_minor,
             is_ahead=True,
         )
-        await self._settle(page, is_waiting=False)
+        await self._wait_to_settle(page, is_waiting=False)
         first_sequence, high_water_mark = allocate_sequence_numbers(reports, start.order, limit)
         await self._look_up_files(
-            attrs.evolve(lookup, page=page, members=set(reports), order=high_water_mark)
+            attrs.evolve(lookup, page=page, members=set(reports), sequence=high_water_mark)
         )
         position, has_more = page.finish_ahead(outcome.position, first_sequence + limit)
-        ahead_changes = _changes_of(page, lookup.bucket, first_sequence, self.coordinator.wall_ms())
+        ahead_changes = _page_changes(
+            page, lookup.bucket, first_sequence, self.coordinator.wall_ms()
+        )
         ahead_keys = {change.key for change in ahead_changes}
         changes = (
             *(change for change in outcome.changes if change.key not in ahead_keys),
             *ahead_changes,
         )
         # Set `has_more` after reading ahead, since the consumer is not caught up.
-        return _Outcome(
+        return _PageResult(
             changes, position, outcome.has_more or has_more or bool(ahead_changes), RETRY_S
         )
 
-    async def _settle(self, page: PageBuilder, is_waiting: bool) -> None:
+    async def _wait_to_settle(self, page: PageBuilder, is_waiting: bool) -> None:
         """Wait until the page's newest write has had time to reach all owners."""
-        age_ms = page.youngest_ms
+        age_ms = page.newest_age_ms
         settle_s = BUSY_SETTLE_S if is_waiting and len(page.holders) > BUSY_FILES else SETTLE_S
         if age_ms is not None and age_ms < settle_s * 1000:
             await self._sleep(settle_s - max(age_ms, 0) / 1000)
@@ -304,7 +310,7 @@ class FeedReader:
         await deferLater(self._clock, seconds)  # type: ignore[arg-type]
 
 
-def _changes_of(
+def _page_changes(
     page: PageBuilder, bucket: Bucket, first_sequence: int, now_ms: int
 ) -> tuple[Change, ...]:
     plain_id = NULL if versioning_of(bucket.properties) else ""

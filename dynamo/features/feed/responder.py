@@ -38,10 +38,10 @@ class FeedResponder:
     read_dependencies: ReadDependencies
     hybrid: HybridClock
     clock: AgreedClock
-    _order: int = 0
+    _sequence: int = 0
     """The highest change sequence number that any coordinator has reported to this member."""
 
-    _marked: tuple[int, int] = (0, 0)
+    _pending_watermark: tuple[int, int] = (0, 0)
     """An epoch of in-flight work and its time, which becomes the watermark once that work ends."""
 
     _resolved_ms: int = 0
@@ -51,8 +51,8 @@ class FeedResponder:
 
     def handlers(self) -> dict[type[AnyRequest], Handler]:
         return {
-            FeedRead: lambda op: Deferred.fromCoroutine(self._read(op)),
-            FeedLook: self._look_up,
+            FeedRead: lambda op: Deferred.fromCoroutine(self._handle_read(op)),
+            FeedLook: self._handle_lookup,
         }
 
     def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:
@@ -61,15 +61,15 @@ class FeedResponder:
     def after_commit(self, changes: Sequence[RecordChange]) -> None:
         if self._waiters:
             for bucket_id, _, _, _ in changes:
-                self._wake(bucket_id)
+                self._wake_waiters(bucket_id)
 
-    async def _read(self, op: FeedRead) -> PeerReply:
+    async def _handle_read(self, op: FeedRead) -> PeerReply:
         if not self.view.joined:
-            raise NotReady(self.view.why_not_joined())
+            raise NotReady(self.view.not_joined_reason())
         records = self.records
         limit = min(max(op.limit, 1), PAGE_MAX)
         if op.passed is not None and records.preloader.is_needed:
-            await records.load_range(op.bucket_id, max(op.passed, op.scope.prefix), limit)
+            await records.preload_range(op.bucket_id, max(op.passed, op.scope.prefix), limit)
         view = records.engine.view()
         log = logs.read_log(view, op.bucket_id, op.after, op.scope, limit)
         files: list[bytes] = []
@@ -83,19 +83,19 @@ class FeedResponder:
             self._waiters.setdefault(op.bucket_id, {})[op.waiter] = None
         now_ms = self.clock.wall_ms()
         stamp = self.hybrid.tick(now_ms)
-        resolved_ms = self._resolve(now_ms)
+        resolved_ms = self._advance_watermark(now_ms)
         has_more = len(files) >= limit
         return FeedReadReply(
-            MemberNews(log, stamp, now_ms, self._order, tuple(files), has_more, resolved_ms)
+            MemberNews(log, stamp, now_ms, self._sequence, tuple(files), has_more, resolved_ms)
         )
 
-    def _resolve(self, now_ms: int) -> int:
+    def _advance_watermark(self, now_ms: int) -> int:
         """Return this member's watermark: no in-flight work or hint predates it."""
         in_flight = self.records.in_flight
-        if in_flight.has_passed(self._marked[0]) and not self.records.hints.has_any():
-            self._resolved_ms = self._marked[1]
-            self._marked = (in_flight.advance_epoch(), now_ms)
-            if in_flight.has_passed(self._marked[0]):
+        if in_flight.has_passed(self._pending_watermark[0]) and not self.records.hints.has_any():
+            self._resolved_ms = self._pending_watermark[1]
+            self._pending_watermark = (in_flight.advance_epoch(), now_ms)
+            if in_flight.has_passed(self._pending_watermark[0]):
                 self._resolved_ms = now_ms
         return self._resolved_ms
 
@@ -105,21 +105,21 @@ class FeedResponder:
             lambda txn, _: logs.begin_log(txn, bucket_id, now_ms), frees_space=True
         )
 
-    def _wake(self, bucket_id: bytes) -> None:
+    def _wake_waiters(self, bucket_id: bytes) -> None:
         """Notify long-polling members. This is best effort, since they also poll."""
         for name in self._waiters.pop(bucket_id, ()):
             if self.view.is_healthy(name):
                 notification = self.view.replica(name).call(FeedWake(bucket_id))
                 notification.addErrback(lambda failure: failure.trap(DynamoError))
 
-    def _look_up(self, op: FeedLook) -> PeerReply | Deferred[PeerReply]:
-        self._order = max(self._order, op.order)
+    def _handle_lookup(self, op: FeedLook) -> PeerReply | Deferred[PeerReply]:
+        self._sequence = max(self._sequence, op.order)
         record_ids = [(op.bucket_id, file) for file in op.files[:PAGE_MAX]]
         if not record_ids:
             return FeedLookReply(())
-        return self.records.when_loaded(record_ids, partial(self._copies, op))
+        return self.records.when_loaded(record_ids, partial(self._read_copies, op))
 
-    def _copies(self, op: FeedLook) -> PeerReply:
+    def _read_copies(self, op: FeedLook) -> PeerReply:
         """Return the requested replicas and their log status from one consistent view."""
         view = self.records.engine.view()
         bucket_id = op.bucket_id

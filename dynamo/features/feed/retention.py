@@ -18,7 +18,7 @@ IDLE_MAX_S = 60.0
 
 
 @attrs.define(eq=False)
-class LogTrimming(Task):
+class LogTrimmer(Task):
     """Deletes expired entries and unused logs. Also the feed's `TombstoneKeeper`."""
 
     name = "feeds"
@@ -39,16 +39,16 @@ class LogTrimming(Task):
 
     async def step(self) -> bool:
         """Delete a batch of expired rows. Return True if there may be more."""
-        rows = self._unwanted(self.records.engine.view())
+        rows = self._expired_rows(self.records.engine.view())
         if rows:
             await self.records.submit(lambda txn, _: logs.drop_rows(txn, rows), frees_space=True)
         return bool(rows)
 
-    def _unwanted(self, view: View) -> list[bytes]:
+    def _expired_rows(self, view: View) -> list[bytes]:
         now_ms = self.clock.wall_ms()
         rows = list[bytes]()
         for bucket_id in logs.logged_buckets(view):
-            if self._has_ended(bucket_id, now_ms):
+            if self._is_log_unused(bucket_id, now_ms):
                 rows += logs.all_rows(view, bucket_id)
             else:
                 rows += logs.old_rows(view, bucket_id, now_ms - self.keep_ms)
@@ -56,10 +56,10 @@ class LogTrimming(Task):
                 break
         return rows
 
-    def _has_ended(self, bucket_id: bytes, now_ms: int) -> bool:
+    def _is_log_unused(self, bucket_id: bytes, now_ms: int) -> bool:
         bucket = self.records.buckets.by_id.get(bucket_id)
         if bucket is None:
-            return bucket_id in self.records.buckets.gone
+            return bucket_id in self.records.buckets.purged
         # The first read may arrive before the subscription in the bucket configuration.
         had_reader = subscribed_until_ms(bucket.properties) > 0
         return had_reader and not has_feed_consumers(bucket.properties, now_ms)

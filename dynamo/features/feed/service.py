@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from dynamo.features.feed.long_polling import Waiters
+from dynamo.features.feed.long_polling import LongPollWaiters
 from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.responder import FeedResponder
-from dynamo.features.feed.retention import LogTrimming
+from dynamo.features.feed.retention import LogTrimmer
 from dynamo.kernel.assembly.kernel import Kernel
 
 
-class FeedParts:
+class FeedComponents:
     """The change feed's components. `keep_seconds` is its retention."""
 
     def __init__(self, kernel: Kernel, keep_seconds: float) -> None:
@@ -18,8 +18,8 @@ class FeedParts:
         keep_ms = round(keep_seconds * 1000)
         clock = cluster.agreed_clock
         dependencies = kernel.replica.read_dependencies
-        self.reader = FeedReader(kernel.coordinator, keep_ms, Waiters(kernel.env.reactor))
+        self.reader = FeedReader(kernel.coordinator, keep_ms, LongPollWaiters(kernel.env.reactor))
         self.responder = FeedResponder(
             cluster.view, storage.records, dependencies, storage.hybrid, clock
         )
-        self.trimming = LogTrimming(storage.records, keep_ms, clock)
+        self.trimmer = LogTrimmer(storage.records, keep_ms, clock)

@@ -31,7 +31,7 @@ class FirstDraft(msgspec.Struct, frozen=True, array_like=True):
     chunks: tuple[bytes, ...] = ()
 
     @classmethod
-    def of(cls, draft: Version) -> FirstDraft:
+    def from_version(cls, draft: Version) -> FirstDraft:
         return cls(*(getattr(draft, name) for name in cls.__struct_fields__))
 
     def draft(self) -> Version:

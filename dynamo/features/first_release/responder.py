@@ -43,7 +43,7 @@ class FirstReleaseRequests:
         copies = self.buckets.table.copies_of(op.bucket_id, self.buckets.defaults.n)
         quorum = QuorumOptions(
             n=op.n,
-            kept=min(op.n, copies),
+            permanent_n=min(op.n, copies),
             r=1,
             w=op.w,
             strict=op.strict,
@@ -70,9 +70,9 @@ class FirstReleaseRequests:
         if op.change == "delete":
             return await self.buckets.delete(op.name)
         properties = BucketProperties(op.n, op.r, op.w, op.conflicts, op.quorum)
-        return await self.buckets.make(op.name, properties, change=op.change == "put")
+        return await self.buckets.create_or_update(op.name, properties, change=op.change == "put")
 
     def _require_joined(self) -> None:
         view = self.buckets.view
         if not view.joined:
-            raise NotReady(view.why_not_joined())
+            raise NotReady(view.not_joined_reason())

@@ -23,7 +23,7 @@ from dynamo.errors import (
     PeerFault,
     PeerUnreachable,
     QuorumNotMet,
-    Replaced,
+    ResultReplaced,
     StorageFault,
     StorageFull,
 )
@@ -60,7 +60,7 @@ class FirstRelease:
         newer_fields = draft.notes or draft.sizes or draft.stamp or KEY_META in draft.meta
         return bool(newer_fields) or b"\0" in request.key
 
-    async def shut_out(self, feature: str) -> None:
+    async def exclude(self, feature: str) -> None:
         if older_members := first_release_members(self.view.protocol):
             raise NotReady(
                 f"The release on {format_names(older_members)} does not support {feature}. "
@@ -98,8 +98,10 @@ class FirstRelease:
             for name in group:
                 require_client(request.client_left)
                 try:
-                    pending_reply = self.view.replica(name).call(_coordinate(request, stamp))
-                    return _result(request, await pending_reply.addTimeout(timeout_s, self.clock))
+                    pending_reply = self.view.replica(name).call(_make_coordinate(request, stamp))
+                    return _make_write_result(
+                        request, await pending_reply.addTimeout(timeout_s, self.clock)
+                    )
                 except TimeoutError:
                     refusal = PeerUnreachable(name, f"did not respond within {timeout_s:g} s")
                 except (PeerFault, StorageFault, Overloaded, NotReady) as error:
@@ -109,11 +111,11 @@ class FirstRelease:
         raise QuorumNotMet("write", 0, request.quorum.w, str(refusal))
 
     async def fit_bucket(self, old_state: Bucket, new_state: Bucket) -> Bucket:
-        if new_state.exists and _later_properties(new_state) not in (
-            _later_properties(old_state),
-            _NONE,
+        if new_state.exists and _newer_properties(new_state) not in (
+            _newer_properties(old_state),
+            _NO_NEWER_PROPERTIES,
         ):
-            await self.shut_out("access keys" if new_state.is_entry else "this setting of a bucket")
+            await self.exclude("access keys" if new_state.is_entry else "this setting of a bucket")
         if first_release_members(self.view.protocol):
             # Old members drop this timestamp. Raising it would make their later changes lose.
             created_stamp = old_state.made if new_state.generation == old_state.generation else 0
@@ -124,22 +126,22 @@ class FirstRelease:
         return CompatibleTokens(secrets, self.view)
 
 
-def _later_properties(bucket: Bucket) -> tuple[object, ...]:
+def _newer_properties(bucket: Bucket) -> tuple[object, ...]:
     properties = bucket.properties
     documents = [doc for doc in properties.documents if doc.name not in (CLOSING, DELETION)]
     is_live_entry = bucket.is_entry and bucket.exists
     return (is_live_entry, properties.entry, properties.public, properties.max_bytes, documents)
 
 
-_NONE = _later_properties(Bucket(""))
+_NO_NEWER_PROPERTIES = _newer_properties(Bucket(""))
 
 
-def _coordinate(request: WriteRequest, stamp: int) -> Coordinate:
+def _make_coordinate(request: WriteRequest, stamp: int) -> Coordinate:
     quorum = request.quorum
     return Coordinate(
         request.bucket_id,
         request.key,
-        None if request.draft is None else FirstDraft.of(request.draft),
+        None if request.draft is None else FirstDraft.from_version(request.draft),
         None if request.context is None else dict(request.context),
         quorum.n,
         quorum.w,
@@ -150,9 +152,9 @@ def _coordinate(request: WriteRequest, stamp: int) -> Coordinate:
     )
 
 
-def _result(request: WriteRequest, reply: CoordinateReply) -> WriteResult:
+def _make_write_result(request: WriteRequest, reply: CoordinateReply) -> WriteResult:
     if request.draft is not None and reply.version is None:
-        raise Replaced
+        raise ResultReplaced
     return WriteResult(
         coordinator=reply.coordinator,
         clocks=reply.clocks,

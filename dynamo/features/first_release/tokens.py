@@ -10,13 +10,13 @@ from collections.abc import Sequence
 
 from dynamo.features.first_release.members import first_release_members
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.wire.context_token import ContextTokens, Seal
+from dynamo.kernel.wire.context_token import ContextTokens, SigningScheme
 from dynamo.kernel.wire.protocol import RESERVED_DOTS
 
 UNSIGNED_FORMAT = 1
 """The first byte of an unsigned token."""
 
-_UNSIGNED = Seal(UNSIGNED_FORMAT, b"", 8)
+_UNSIGNED = SigningScheme(UNSIGNED_FORMAT, b"", 8)
 
 
 class CompatibleTokens(ContextTokens):
@@ -26,11 +26,11 @@ class CompatibleTokens(ContextTokens):
         super().__init__(secrets, view)
         self._view = view
 
-    def own_seal(self) -> Seal:
-        return _UNSIGNED if first_release_members(self._view.protocol) else super().own_seal()
+    def signing_scheme(self) -> SigningScheme:
+        return _UNSIGNED if first_release_members(self._view.protocol) else super().signing_scheme()
 
-    def accepted_seals(self) -> list[Seal]:
-        seals = super().accepted_seals()
+    def accepted_schemes(self) -> list[SigningScheme]:
+        seals = super().accepted_schemes()
         return [*seals, _UNSIGNED] if self._view.protocol.has_had_first_release else seals
 
     def layout_keys(self) -> list[bytes]:

@@ -45,14 +45,16 @@ class Discovery(msgspec.Struct, frozen=True):
     claims_supported: Any = None
     authorization_response_iss_parameter_supported: Any = None
 
-    def route(self, public_url: str, internal_url: str) -> Discovery:
+    def rebase_endpoints(self, public_url: str, internal_url: str) -> Discovery:
         """Give browsers the issuer's public address, and the nodes its internal one."""
         return msgspec.structs.replace(
             self,
-            authorization_endpoint=_rebase(self.authorization_endpoint, internal_url, public_url),
-            jwks_uri=_rebase(self.jwks_uri, public_url, internal_url),
-            token_endpoint=_rebase(self.token_endpoint, public_url, internal_url),
-            userinfo_endpoint=_rebase(self.userinfo_endpoint, public_url, internal_url),
+            authorization_endpoint=_rebase_url(
+                self.authorization_endpoint, internal_url, public_url
+            ),
+            jwks_uri=_rebase_url(self.jwks_uri, public_url, internal_url),
+            token_endpoint=_rebase_url(self.token_endpoint, public_url, internal_url),
+            userinfo_endpoint=_rebase_url(self.userinfo_endpoint, public_url, internal_url),
         )
 
 
@@ -91,7 +93,7 @@ class IssuerClient:
 
     async def fetch_metadata(self, issuer: Issuer) -> tuple[Discovery, list[SigningKey]]:
         """Return the endpoints and signing keys. Fetch only what the issuer's settings lack."""
-        headers = _bearer(self._unseal(issuer, issuer.token))
+        headers = _bearer_header(self._unseal(issuer, issuer.token))
         discovery = Discovery(issuer.url, issuer.keys_url)
         if issuer.client_id or not (issuer.keys or issuer.keys_url):
             base_url = (issuer.internal_url or issuer.url).rstrip("/")
@@ -103,7 +105,7 @@ class IssuerClient:
                     f"instead of {issuer.url!r}. Add the issuer with exactly that URL. If the "
                     "nodes cannot reach it, also give --internal-url, --keys-url or --keys."
                 )
-            discovery = discovery.route(issuer.url.rstrip("/"), base_url)
+            discovery = discovery.rebase_endpoints(issuer.url.rstrip("/"), base_url)
         if issuer.keys:
             return discovery, parse_key_set(issuer.keys.encode())
         keys_url = issuer.keys_url or discovery.jwks_uri
@@ -133,7 +135,7 @@ class IssuerClient:
 
     async def fetch_user_info(self, issuer: Issuer, url: str, access_token: str) -> Claims | str:
         """Return the claims, or the token that contains them if the issuer signs its response."""
-        body = await self._request(issuer, url, bytes, _bearer(access_token))
+        body = await self._request(issuer, url, bytes, _bearer_header(access_token))
         try:
             return msgspec.json.decode(body, type=dict[str, Any])
         except (ValueError, msgspec.MsgspecError, RecursionError):
@@ -158,7 +160,7 @@ class IssuerClient:
                 target.path.encode(),
                 {b"accept": b"application/json, */*", b"user-agent": b"dynamo", **headers},
                 body,
-                answer_bytes_max=RESPONSE_BYTES_MAX,
+                response_bytes_max=RESPONSE_BYTES_MAX,
             )
         except DeliveryFailed as error:
             raise IssuerFailed(f"{error_prefix} {error}") from None
@@ -167,7 +169,7 @@ class IssuerClient:
         if response.status != 200:
             explanation = _explain_status(response.status, response.body, advice)
             raise IssuerFailed(f"{error_prefix} {explanation}")
-        if response.is_cut:
+        if response.is_truncated:
             raise IssuerFailed(f"{error_prefix} The response is incomplete or too large.")
         if response_type is bytes:
             return cast("T", response.body)
@@ -183,12 +185,12 @@ class IssuerClient:
         return secret
 
 
-def _rebase(url: str | None, old_base: str, new_base: str) -> str:
+def _rebase_url(url: str | None, old_base: str, new_base: str) -> str:
     url = url or ""
     return new_base + url.removeprefix(old_base) if url.startswith(f"{old_base}/") else url
 
 
-def _bearer(token: str) -> dict[bytes, bytes]:
+def _bearer_header(token: str) -> dict[bytes, bytes]:
     return {b"authorization": f"Bearer {token}".encode()} if token else {}
 
 

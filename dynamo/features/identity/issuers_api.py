@@ -9,7 +9,7 @@ import attrs
 import msgspec
 from msgspec import Meta
 
-from dynamo.errors import BadRequest, NotOffered, Refused
+from dynamo.errors import BadRequest, OperationRefused, UnsupportedFeature
 from dynamo.features.access.credentials import Credentials
 from dynamo.features.access.keys import NoSuchKey
 from dynamo.features.access.permissions import access_of
@@ -18,11 +18,11 @@ from dynamo.features.identity.registry import IssuerRegistry, NoSuchIssuer
 from dynamo.features.identity.rules.identity_token import parse_key_set
 from dynamo.features.identity.rules.sts_requests import DURATION_S_MAX, DURATION_S_MIN
 from dynamo.features.identity.rules.trust import Issuer, TrustRule
-from dynamo.features.identity.web_identity import WebIdentity
+from dynamo.features.identity.web_identity import WebIdentityVerifier
 from dynamo.http.certificates import read_authorities
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import Named, Returned, about, describe
+from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
@@ -32,7 +32,7 @@ from dynamo.text.urls import parse_url
 from dynamo.text.values import SECONDS
 
 BODY_BYTES_MAX = 64 * 1024
-ISSUER_NAME: Named = {"issuer": about(str, "The name of an issuer.")}
+ISSUER_NAME: ParameterTypes = {"issuer": documented(str, "The name of an issuer.")}
 
 _NO_KEYS = "has no public signing key. It needs an RSA (2048 bits or more), EC or Ed25519 key"
 _Text = Annotated[str, Meta(max_length=500)]
@@ -137,32 +137,32 @@ class IssuersApi:
     registry: IssuerRegistry
     client: IssuerClient
     credentials: Credentials
-    identity: WebIdentity
+    identity: WebIdentityVerifier
 
     app = ApiRoutes()
 
     @app.route("/v1/issuers", methods=["GET"])
-    @describe("Keys", answers={200: _Issuers})
-    def list_issuers(self, request: Request) -> Answer:
+    @describe("Keys", responses={200: _Issuers})
+    def list_issuers(self, request: Request) -> HttpResponse:
         """List the OpenID Connect issuers and their trust rules."""
         read_query(request, NO_PARAMETERS)
         issuers = sorted(self.registry.issuers.items())
-        return json_answer(_Issuers([self._describe(*item) for item in issuers]))
+        return json_response(_Issuers([self._describe(*item) for item in issuers]))
 
     @app.route("/v1/issuers/<issuer>", methods=["PUT"])
     @describe(
         "Keys",
         path=ISSUER_NAME,
         body=_NewIssuer,
-        answers={200: _Issuer},
+        responses={200: _Issuer},
         errors=(
             IssuerFailed,
-            NotOffered,
-            Refused("issuer_exists", "An issuer with this name has another URL."),
-            Refused("too_many_issuers", "The cluster has the maximum number of issuers."),
+            UnsupportedFeature,
+            OperationRefused("issuer_exists", "An issuer with this name has another URL."),
+            OperationRefused("too_many_issuers", "The cluster has the maximum number of issuers."),
         ),
     )
-    async def put_issuer(self, request: Request, issuer: str) -> Answer:
+    async def put_issuer(self, request: Request, issuer: str) -> HttpResponse:
         """Add an issuer, or replace all its settings. The node first fetches its signing keys."""
         access_of(request).require_permanent("add an issuer")
         params = await read_json(request, _NewIssuer, BODY_BYTES_MAX)
@@ -178,29 +178,33 @@ class IssuersApi:
         ):
             raise IssuerFailed("This issuer has no login page, so omit the client ID.")
         request.access.confirm()
-        return json_answer(self._describe(name, await self.registry.store_issuer(name, settings)))
+        return json_response(self._describe(name, await self.registry.store_issuer(name, settings)))
 
     @app.route("/v1/issuers/<issuer>", methods=["DELETE"])
-    @describe("Keys", path=ISSUER_NAME, answers={204: Returned(text="The issuer was removed.")})
-    async def delete_issuer(self, request: Request, issuer: str) -> Answer:
+    @describe(
+        "Keys",
+        path=ISSUER_NAME,
+        responses={204: ResponseSpec(description="The issuer was removed.")},
+    )
+    async def delete_issuer(self, request: Request, issuer: str) -> HttpResponse:
         """Remove an issuer and its trust rules, and end their sessions."""
         read_query(request, NO_PARAMETERS)
         await self.registry.remove_issuer(_check_name(issuer))
-        return Answer(204, [])
+        return HttpResponse(204, [])
 
     @app.route("/v1/issuers/<issuer>/logout", methods=["POST"])
     @describe(
         "Keys",
         path=ISSUER_NAME,
         body=_Logout,
-        answers={200: _LoggedOut},
+        responses={200: _LoggedOut},
         errors=(
             NoSuchIssuer,
-            NotOffered,
-            Refused("too_many_logouts", "Too many people were logged out within a day."),
+            UnsupportedFeature,
+            OperationRefused("too_many_logouts", "Too many people were logged out within a day."),
         ),
     )
-    async def log_out_person(self, request: Request, issuer: str) -> Answer:
+    async def log_out_person(self, request: Request, issuer: str) -> HttpResponse:
         """End one person's sessions on all nodes, and list the access keys that they made."""
         subject = (await read_json(request, _Logout)).subject
         request.audit_note = AuditNote(target=f"{subject} at {issuer}", is_change=True)
@@ -212,21 +216,23 @@ class IssuersApi:
             for author in key.list_authors(self.credentials.wall_clock())
             if (author.issuer, author.subject) == (settings.url, subject)
         }
-        return json_answer(_LoggedOut(sorted(key_ids), skipped_issuers))
+        return json_response(_LoggedOut(sorted(key_ids), skipped_issuers))
 
     @app.route("/v1/trust-rules", methods=["POST"])
     @describe(
         "Keys",
         body=_NewTrustRule,
-        answers={200: _TrustRule},
+        responses={200: _TrustRule},
         errors=(
             NoSuchIssuer,
             NoSuchKey,
-            NotOffered,
-            Refused("too_many_rules", "The cluster has the maximum number of trust rules."),
+            UnsupportedFeature,
+            OperationRefused(
+                "too_many_rules", "The cluster has the maximum number of trust rules."
+            ),
         ),
     )
-    async def add_trust_rule(self, request: Request) -> Answer:
+    async def add_trust_rule(self, request: Request) -> HttpResponse:
         """Let tokens with certain claims act as an access key. Repeating this has no effect."""
         access_of(request).require_permanent("add a trust rule")
         params = await read_json(request, _NewTrustRule)
@@ -234,26 +240,28 @@ class IssuersApi:
         self.registry.require_support()
         issuer = await self.registry.fetch_issuer(_check_name(params.issuer))
         if params.admin and not issuer.client_id:
-            raise _bad("A rule for the admin is for the console, so its issuer needs a client ID.")
+            raise _bad_parameter(
+                "A rule for the admin is for the console, so its issuer needs a client ID."
+            )
         rule = TrustRule(params.issuer, issuer.id, params.claims, params.key_id)
         rule_id = await self.registry.add_rule(rule)
         target = f"{rule_id}: {rule.issuer} {rule.claims} as {rule.key_id or 'the admin'}"
         request.audit_note = AuditNote(target=target, is_change=True)
-        return json_answer(_describe_rule(rule_id, rule))
+        return json_response(_describe_rule(rule_id, rule))
 
     @app.route("/v1/trust-rules/<rule_id>", methods=["DELETE"])
     @describe(
         "Keys",
-        path={"rule_id": about(str, "The ID of a trust rule.")},
-        answers={204: Returned(text="The rule was removed.")},
+        path={"rule_id": documented(str, "The ID of a trust rule.")},
+        responses={204: ResponseSpec(description="The rule was removed.")},
     )
-    async def delete_trust_rule(self, request: Request, rule_id: str) -> Answer:
+    async def delete_trust_rule(self, request: Request, rule_id: str) -> HttpResponse:
         """Remove a trust rule, and end its sessions."""
         read_query(request, NO_PARAMETERS)
         if not re.fullmatch("[0-9a-f]{16}", rule_id):
-            raise _bad("The ID of a trust rule has 16 hexadecimal digits.")
+            raise _bad_parameter("The ID of a trust rule has 16 hexadecimal digits.")
         await self.registry.remove_rule(rule_id)
-        return Answer(204, [])
+        return HttpResponse(204, [])
 
     async def _build_issuer(self, params: _NewIssuer) -> Issuer:
         async def seal(secret: str) -> bytes:
@@ -296,7 +304,7 @@ def _describe_rule(rule_id: str, rule: TrustRule) -> _TrustRule:
 
 def _check_name(name: str) -> str:
     if not re.fullmatch(r"\w[\w.-]{0,63}", name, re.ASCII):
-        raise _bad("The name of an issuer has 1 to 64 letters, digits, dots, - or _.")
+        raise _bad_parameter("The name of an issuer has 1 to 64 letters, digits, dots, - or _.")
     return name
 
 
@@ -305,28 +313,34 @@ def _check_issuer(params: _NewIssuer) -> None:
         try:
             parse_url(url)
         except ValueError as error:
-            raise _bad(f"The URL {error}.") from None
+            raise _bad_parameter(f"The URL {error}.") from None
     if re.search(r"[?#]|/\.well-known/", params.url):
-        raise _bad("Give the URL as in the claim `iss`, without /.well-known/... or a query.")
+        raise _bad_parameter(
+            "Give the URL as in the claim `iss`, without /.well-known/... or a query."
+        )
     if not (params.audiences or params.client_id):
-        raise _bad("An issuer needs an audience for STS, a client ID for the console, or both.")
+        raise _bad_parameter(
+            "An issuer needs an audience for STS, a client ID for the console, or both."
+        )
     if not all(value and value.isprintable() for value in params.audiences + params.scopes):
-        raise _bad("An audience or scope is empty, or contains a control character.")
+        raise _bad_parameter("An audience or scope is empty, or contains a control character.")
     if params.client_secret and not params.client_id:
-        raise _bad("A client secret needs a client ID.")
+        raise _bad_parameter("A client secret needs a client ID.")
     if params.keys and params.keys_url:
-        raise _bad("Give either the signing keys or their URL.")
+        raise _bad_parameter("Give either the signing keys or their URL.")
     if not re.fullmatch("[!-~]*", params.token):
-        raise _bad("The bearer token contains an invalid character. Copy it again.")
+        raise _bad_parameter("The bearer token contains an invalid character. Copy it again.")
 
 
 def _check_rule(params: _NewTrustRule) -> None:
     if params.admin == (params.key_id is not None):
-        raise _bad("Give either key_id or admin.")
+        raise _bad_parameter("Give either key_id or admin.")
     if not all(name and pattern for name, pattern in params.claims.items()):
-        raise _bad("Each claim needs a name and a value.")
+        raise _bad_parameter("Each claim needs a name and a value.")
     if not any(pattern.strip("*") for pattern in params.claims.values()):
-        raise _bad("This rule would match every user of the issuer. Require a value of a claim.")
+        raise _bad_parameter(
+            "This rule would match every user of the issuer. Require a value of a claim."
+        )
 
 
 def _read_ca(text: str) -> str:
@@ -334,7 +348,7 @@ def _read_ca(text: str) -> str:
         certificates = read_certificates(text.encode())
         read_authorities(certificates)
     except ValueError as error:
-        raise _bad(f"ca {error}.") from None
+        raise _bad_parameter(f"ca {error}.") from None
     return certificates
 
 
@@ -342,11 +356,11 @@ def _read_public_keys(text: str) -> str:
     try:
         keys = parse_key_set(text.encode())
     except ValueError as error:
-        raise _bad(f"The key set {error}.") from None
+        raise _bad_parameter(f"The key set {error}.") from None
     if not keys:
-        raise _bad(f"The key set {_NO_KEYS}.")
+        raise _bad_parameter(f"The key set {_NO_KEYS}.")
     return msgspec.json.encode({"keys": keys}).decode()
 
 
-def _bad(detail: str) -> BadRequest:
+def _bad_parameter(detail: str) -> BadRequest:
     return BadRequest("bad_parameter", detail)

@@ -14,7 +14,7 @@ from contextlib import suppress
 
 import msgspec
 
-from dynamo.errors import NoSuchBucket, Refused
+from dynamo.errors import NoSuchBucket, OperationRefused
 from dynamo.features.identity.rules.sts_requests import DURATION_S_MAX
 from dynamo.features.identity.rules.trust import LOGOUT_PREFIX, LOGOUTS_MAX, Issuer
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
@@ -22,7 +22,7 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.wire.protocol import RELEASE_0_7
 
 
-class Logouts:
+class LogoutRegistry:
     def __init__(self, buckets: BucketCoordinator) -> None:
         self._buckets = buckets
         self._entries: dict[str, Bucket] = {}
@@ -40,16 +40,16 @@ class Logouts:
 
     def find_time_ms(self, issuer: Issuer, subject: str) -> int | None:
         """Return the time of a person's latest logout, if there was one."""
-        return max(map(_time_ms_of, self._find_entries(issuer, subject)), default=None)
+        return max(map(_logout_time_ms, self._find_entries(issuer, subject)), default=None)
 
     def _find_entries(self, issuer: Issuer, subject: str) -> list[Bucket]:
-        names = _name_entries(issuer, subject)
+        names = _entry_names(issuer, subject)
         return [self._entries[name] for name in names if name in self._entries]
 
     async def add(self, issuer: Issuer, subject: str, now: float) -> None:
-        """End a person's sessions. Raises `NotOffered`, `Refused` and `QuorumNotMet`."""
+        """End a person's sessions. Raises `UnsupportedFeature`, `OperationRefused` and `QuorumNotMet`."""
         self._buckets.require_version(RELEASE_0_7, "Logging out a person needs release 0.7")
-        for name in _name_entries(issuer, subject):
+        for name in _entry_names(issuer, subject):
             await self._store(name, int(now * 1000))
 
     async def _store(self, name: str, now_ms: int) -> None:
@@ -61,12 +61,12 @@ class Logouts:
             return BucketProperties(entry=b"%d" % max(now_ms, int(properties.entry) + 1))
 
         content = BucketProperties(entry=b"%d" % now_ms)
-        await self._buckets.make(name, content, change=True, edit=advance_time)
+        await self._buckets.create_or_update(name, content, change=True, edit=advance_time)
 
     async def _forget_oldest(self, now_ms: int) -> None:
-        oldest_entry = min(self._entries.values(), key=_time_ms_of)
-        if now_ms <= _time_ms_of(oldest_entry) + 2 * DURATION_S_MAX * 1000:
-            raise Refused(
+        oldest_entry = min(self._entries.values(), key=_logout_time_ms)
+        if now_ms <= _logout_time_ms(oldest_entry) + 2 * DURATION_S_MAX * 1000:
+            raise OperationRefused(
                 "too_many_logouts",
                 "Too many people were logged out within a day. To end all sessions of a "
                 "trust rule, run `dynamo key untrust`.",
@@ -75,11 +75,11 @@ class Logouts:
             await self._buckets.delete(oldest_entry.name)
 
 
-def _name_entries(issuer: Issuer, subject: str) -> list[str]:
+def _entry_names(issuer: Issuer, subject: str) -> list[str]:
     scopes = (issuer.id, issuer.provider)
     digests = (hashlib.sha256(msgspec.msgpack.encode((scope, subject))) for scope in scopes)
     return [LOGOUT_PREFIX + digest.hexdigest()[:32] for digest in digests]
 
 
-def _time_ms_of(entry: Bucket) -> int:
+def _logout_time_ms(entry: Bucket) -> int:
     return int(entry.properties.entry)

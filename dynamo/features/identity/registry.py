@@ -8,10 +8,10 @@ from contextlib import suppress
 import msgspec
 from msgspec.structs import replace
 
-from dynamo.errors import BucketExists, CallersFault, NoSuchBucket, Refused
+from dynamo.errors import BucketExists, CallersFault, NoSuchBucket, OperationRefused
 from dynamo.features.access.keys import NoSuchKey
 from dynamo.features.access.rules.entries import key_entry_name
-from dynamo.features.identity.logouts import Logouts
+from dynamo.features.identity.logouts import LogoutRegistry
 from dynamo.features.identity.rules.qualifiers import QualifierIndex
 from dynamo.features.identity.rules.trust import (
     IDENTITY_PREFIXES,
@@ -49,7 +49,7 @@ class IssuerRegistry:
         self.issuers: dict[str, Issuer] = {}
         self._rules: dict[str, TrustRule] = {}
         self._qualifiers: QualifierIndex | None = None
-        self.logouts = Logouts(buckets)
+        self.logouts = LogoutRegistry(buckets)
         buckets.table.watch_entries(self._update)
 
     def index_qualifiers(self) -> QualifierIndex:
@@ -102,25 +102,29 @@ class IssuerRegistry:
         self._buckets.require_version(RELEASE_0_6, "Issuers need release 0.6")
 
     async def store_issuer(self, name: str, issuer: Issuer) -> Issuer:
-        """Add an issuer, or replace its settings and keep its rules. Raises `Refused`."""
+        """Add an issuer, or replace its settings and keep its rules. Raises `OperationRefused`."""
 
         def edit(properties: BucketProperties) -> BucketProperties:
             old_issuer = decode_issuer(properties.entry)
             if old_issuer.url != issuer.url:
-                raise Refused(
+                raise OperationRefused(
                     "issuer_exists",
                     f"The issuer {name} has the URL {old_issuer.url}, and its trust rules apply "
                     "only to that URL. Choose another name, or remove the issuer first.",
                 )
-            return _encode(issuer.succeed(old_issuer))
+            return _encode_entry(issuer.inherit_from(old_issuer))
 
         if issuer.needs_release_0_7:
             message = "An internal URL or a limit for sessions needs release 0.7"
             self._buckets.require_version(RELEASE_0_7, message)
         if name not in self.issuers and len(self.issuers) >= ISSUERS_MAX:
-            raise Refused("too_many_issuers", f"There are {ISSUERS_MAX} issuers. Remove one first.")
+            raise OperationRefused(
+                "too_many_issuers", f"There are {ISSUERS_MAX} issuers. Remove one first."
+            )
         entry_name = ISSUER_PREFIX + name
-        change = await self._buckets.make(entry_name, _encode(issuer), change=True, edit=edit)
+        change = await self._buckets.create_or_update(
+            entry_name, _encode_entry(issuer), change=True, edit=edit
+        )
         return decode_issuer(change.bucket.properties.entry)
 
     async def remove_issuer(self, name: str) -> None:
@@ -130,16 +134,18 @@ class IssuerRegistry:
 
     async def fetch_issuer(self, name: str) -> Issuer:
         """Read an issuer from a majority. Raises `NoSuchIssuer`."""
-        entry = await self._buckets.latest(ISSUER_PREFIX + name)
+        entry = await self._buckets.read_latest(ISSUER_PREFIX + name)
         if not entry.exists:
             raise NoSuchIssuer(name)
         return decode_issuer(entry.properties.entry)
 
     async def add_rule(self, rule: TrustRule) -> str:
-        """Store a rule idempotently, and return its ID. Raises `NoSuchKey` and `Refused`."""
+        """Store a rule idempotently, and return its ID. Raises `NoSuchKey` and `OperationRefused`."""
         digest = hashlib.sha256(msgspec.msgpack.encode(rule, order="sorted"))
         if rule.key_id is not None:
-            key = is_key_id(rule.key_id) and await self._buckets.latest(key_entry_name(rule.key_id))
+            key = is_key_id(rule.key_id) and await self._buckets.read_latest(
+                key_entry_name(rule.key_id)
+            )
             if not (key and key.exists):
                 raise NoSuchKey(rule.key_id)
             digest.update(b"%d" % key.since)
@@ -147,9 +153,13 @@ class IssuerRegistry:
         rule_id = digest.hexdigest()[:16]
         rule_count = sum(map(self._is_in_effect, self._rules.values()))
         if rule_id not in self._rules and rule_count >= RULES_MAX:
-            raise Refused("too_many_rules", f"There are {RULES_MAX} trust rules. Remove one first.")
+            raise OperationRefused(
+                "too_many_rules", f"There are {RULES_MAX} trust rules. Remove one first."
+            )
         with suppress(BucketExists):
-            await self._buckets.make(TRUST_PREFIX + rule_id, _encode(rule), change=False)
+            await self._buckets.create_or_update(
+                TRUST_PREFIX + rule_id, _encode_entry(rule), change=False
+            )
         return rule_id
 
     async def remove_rule(self, rule_id: str) -> None:
@@ -158,5 +168,5 @@ class IssuerRegistry:
             await self._buckets.delete(TRUST_PREFIX + rule_id)
 
 
-def _encode(content: Issuer | TrustRule) -> BucketProperties:
+def _encode_entry(content: Issuer | TrustRule) -> BucketProperties:
     return BucketProperties(entry=msgspec.msgpack.encode(content))

@@ -7,9 +7,9 @@ from dynamo.features.deliveries.http_client.client import HttpClients
 from dynamo.features.identity.issuer_client import IssuerClient
 from dynamo.features.identity.issuers_api import IssuersApi
 from dynamo.features.identity.registry import IssuerRegistry
-from dynamo.features.identity.sessions import Sessions
+from dynamo.features.identity.sessions import SessionManager
 from dynamo.features.identity.sign_in_api import SignInApi
-from dynamo.features.identity.web_identity import WebIdentity
+from dynamo.features.identity.web_identity import WebIdentityVerifier
 from dynamo.http.routes import ApiRoutes
 
 
@@ -17,11 +17,11 @@ class IdentityService:
     def __init__(self, access: AccessControl, http: HttpClients) -> None:
         self._access = access
         registry = IssuerRegistry(access.keys.buckets)
-        self.sessions = Sessions(access.credentials, registry)
+        self.sessions = SessionManager(access.credentials, registry)
         access.credentials.sessions = self.sessions
         access.policy_problems.issuers = registry
         client = IssuerClient(http, access.keys.sealing, access.credentials.trusts_network)
-        self.web_identity = WebIdentity(registry, client, access.credentials)
+        self.web_identity = WebIdentityVerifier(registry, client, access.credentials)
 
     def routes(self) -> tuple[ApiRoutes, ...]:
         identity = self.web_identity

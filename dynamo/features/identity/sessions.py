@@ -65,7 +65,7 @@ class TemporaryCredentials:
         return f"{self.id}.{self.secret}.{self.token}"
 
 
-class Sessions:
+class SessionManager:
     """Implements `dynamo.features.access.credentials.SessionVerifier`."""
 
     def __init__(self, credentials: Credentials, registry: IssuerRegistry) -> None:
@@ -75,7 +75,7 @@ class Sessions:
         self._entries = credentials.keys.buckets.table
 
     def require_support(self) -> None:
-        """Raise `NotOffered` while a member would reject temporary credentials."""
+        """Raise `UnsupportedFeature` while a member would reject temporary credentials."""
         self._keys.buckets.require_version(RELEASE_0_6, "Temporary credentials need release 0.6")
 
     async def issue(
@@ -85,13 +85,13 @@ class Sessions:
         duration_s: int = DURATION_S,
         policy: str = "",
     ) -> TemporaryCredentials:
-        """Start a session. Raises `AccessDenied`, `BadRequest`, `PolicyError` and `NotOffered`."""
+        """Start a session. Raises `AccessDenied`, `BadRequest`, `PolicyError` and `UnsupportedFeature`."""
         self.require_support()
         if policy:
             check_policy(policy)
             if parse_session_policy(policy).needs_release_0_7:
                 self._keys.buckets.require_version(RELEASE_0_7, "This policy needs release 0.7")
-        sealing_key = await self._keys.sealing.make()
+        sealing_key = await self._keys.sealing.ensure_key()
         now = self._credentials.wall_clock()
         current_secret = self._list_parent_secrets(login.key_id, now)[0]
         parent_secret = login.secret or current_secret
@@ -125,7 +125,7 @@ class Sessions:
 
     def verify(self, session_id: str, token: str, now: float) -> tuple[VerifiedSession, str]:
         # The other sealing keys may come from a backup, which lacks the latest revocations.
-        sealing_key = self._keys.sealing.all()[0]
+        sealing_key = self._keys.sealing.list_keys()[0]
         if (token_parts := open_token(sealing_key, session_id, token)) is None:
             raise AccessDenied(
                 "bad_session",
@@ -152,9 +152,9 @@ class Sessions:
         issuer_name = entry_name.removeprefix(ISSUER_PREFIX)
         issuer = self._registry.issuers[issuer_name]
         if self._registry.logouts.find_stamp(issuer, session.subject) > facts.logout:
-            raise _revoked("an administrator has logged out their holder")
+            raise _revoked_error("an administrator has logged out their holder")
         if facts.client and issuer.find_admission(facts.client) != facts.admission:
-            raise _revoked("their audience was withdrawn from the issuer")
+            raise _revoked_error("their audience was withdrawn from the issuer")
         person = Person(
             issuer=session.issuer,
             issuer_name=issuer_name,
@@ -180,11 +180,13 @@ class Sessions:
             if hmac.compare_digest(derive_secret(sealing_key, session.id, secret), content.secret)
         ]
         if not matching_secrets:
-            raise _revoked(f"their {'access key' if session.key_id else 'admin token'} was rotated")
+            raise _revoked_error(
+                f"their {'access key' if session.key_id else 'admin token'} was rotated"
+            )
         for name, generation in content.entries.items():
             entry = self._entries.get(name)
             if not entry.exists or entry.generation != generation:
-                raise _revoked("their access key, trust rule or issuer was removed")
+                raise _revoked_error("their access key, trust rule or issuer was removed")
         return matching_secrets[0]
 
     def _list_parent_secrets(self, key_id: str | None, now: float) -> tuple[str, ...]:
@@ -198,6 +200,6 @@ class Sessions:
         return (self._credentials.admin_token,)
 
 
-def _revoked(cause: str) -> AccessDenied:
+def _revoked_error(cause: str) -> AccessDenied:
     detail = f"The temporary credentials have ended, because {cause}. Request new ones."
     return AccessDenied("session_revoked", detail)

@@ -16,7 +16,7 @@ import attrs
 import msgspec
 from msgspec import Meta
 
-from dynamo.errors import AccessDenied, NotOffered
+from dynamo.errors import AccessDenied, UnsupportedFeature
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.limited_access import LimitedAccess
 from dynamo.features.access.permissions import access_of
@@ -35,9 +35,9 @@ from dynamo.features.identity.rules.identity_token import (
     quote_value,
 )
 from dynamo.features.identity.rules.trust import Claims, Issuer
-from dynamo.features.identity.sessions import Sessions, VerifiedLogin
-from dynamo.features.identity.web_identity import WebIdentity
-from dynamo.http.errors import Answer, json_answer
+from dynamo.features.identity.sessions import SessionManager, VerifiedLogin
+from dynamo.features.identity.web_identity import WebIdentityVerifier
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
@@ -51,7 +51,7 @@ EXCHANGES_MAX = 64
 """Maximum concurrent code exchanges per issuer. Anonymous clients can start them."""
 
 _NO_STORE = (b"Cache-Control", b"no-store")
-_ERRORS = (NoSuchIssuer, IssuerFailed, NotOffered)
+_ERRORS = (NoSuchIssuer, IssuerFailed, UnsupportedFeature)
 
 log = make_logger()
 
@@ -102,22 +102,22 @@ class _SignInSessions(msgspec.Struct):
 
 @attrs.define(eq=False)
 class SignInApi:
-    identity: WebIdentity
-    sessions: Sessions
+    identity: WebIdentityVerifier
+    sessions: SessionManager
     gate: AccessGate | None
     _exchanges: Counter[str] = attrs.Factory(Counter)
 
     app = ApiRoutes()
 
     @app.route("/v1/sign-in", methods=["GET"])
-    @describe("Keys", needs="identity", answers={200: _SignInOptions})
-    def list_sign_in_options(self, request: Request) -> Answer:
+    @describe("Keys", needs="identity", responses={200: _SignInOptions})
+    def list_sign_in_options(self, request: Request) -> HttpResponse:
         """List the issuers that the console's login page offers."""
         read_query(request, NO_PARAMETERS)
         names = [
             name for name, issuer in self.identity.registry.issuers.items() if issuer.client_id
         ]
-        return json_answer(_SignInOptions(sorted(names)), headers=[_NO_STORE])
+        return json_response(_SignInOptions(sorted(names)), headers=[_NO_STORE])
 
     @app.route("/v1/sign-in/<issuer>/start", methods=["POST"])
     @describe(
@@ -125,10 +125,10 @@ class SignInApi:
         needs="identity",
         path=ISSUER_NAME,
         body=_SignInStart,
-        answers={200: _SignInRedirect},
+        responses={200: _SignInRedirect},
         errors=_ERRORS,
     )
-    async def start_sign_in(self, request: Request, issuer: str) -> Answer:
+    async def start_sign_in(self, request: Request, issuer: str) -> HttpResponse:
         """Get the address of an issuer's login page."""
         params = await read_json(request, _SignInStart)
         settings = self._find_issuer(request, issuer)
@@ -144,11 +144,11 @@ class SignInApi:
             "scope": " ".join(dict.fromkeys(("openid", *settings.scopes))),
             "state": state,
             "nonce": _derive_nonce(verifier),
-            "code_challenge": _hash(verifier),
+            "code_challenge": _sha256_base64(verifier),
             "code_challenge_method": "S256",
         }
         url = endpoint + ("&" if "?" in endpoint else "?") + urlencode(parameters, quote_via=quote)
-        return json_answer(_SignInRedirect(url, state, verifier), headers=[_NO_STORE])
+        return json_response(_SignInRedirect(url, state, verifier), headers=[_NO_STORE])
 
     @app.route("/v1/sign-in/<issuer>/finish", methods=["POST"])
     @describe(
@@ -156,10 +156,10 @@ class SignInApi:
         needs="identity",
         path=ISSUER_NAME,
         body=_SignInCode,
-        answers={200: _SignInSessions},
+        responses={200: _SignInSessions},
         errors=(*_ERRORS, bad_token("The issuer's ID token failed a check.")),
     )
-    async def finish_sign_in(self, request: Request, issuer: str) -> Answer:
+    async def finish_sign_in(self, request: Request, issuer: str) -> HttpResponse:
         """Exchange an authorization code for temporary credentials."""
         request.audit_note = AuditNote(is_change=True)
         params = await read_json(request, _SignInCode, BODY_BYTES_MAX)
@@ -178,7 +178,7 @@ class SignInApi:
         if not logins:
             raise AccessDenied("access_denied", self.identity.explain_mismatch(settings, claims))
         sessions = await self._issue_sessions(request, logins.values())
-        return json_answer(_SignInSessions(sessions), headers=[_NO_STORE])
+        return json_response(_SignInSessions(sessions), headers=[_NO_STORE])
 
     def _find_issuer(self, request: Request, name: str) -> Issuer:
         """Return an issuer, after checking that this node can issue credentials to the client."""
@@ -186,7 +186,7 @@ class SignInApi:
         if issuer is None or not issuer.client_id:
             raise NoSuchIssuer(name)
         if self.gate is None:
-            raise NotOffered("This node has `access: open`, so nobody needs to log in.")
+            raise UnsupportedFeature("This node has `access: open`, so nobody needs to log in.")
         self.sessions.require_support()
         if not (self.gate.credentials.trusts_network or request.is_private()):
             raise AccessDenied("not_private", "Single sign-on needs TLS. Use https.")
@@ -208,7 +208,7 @@ class SignInApi:
         response = await client.exchange_code(issuer, discovery, form)
         token = parse_token(response.id_token)
         token.require_current(self.identity.credentials.wall_clock())
-        _require_own_token(token, issuer, params.verifier)
+        _require_login_token(token, issuer, params.verifier)
         await cache.verify_signature(token)
         if not (url := discovery.userinfo_endpoint):
             return KnownClaims(token.claims)
@@ -258,7 +258,7 @@ class SignInApi:
         return sorted(sessions, key=lambda session: session.name)
 
 
-def _require_own_token(token: IdentityToken, issuer: Issuer, verifier: str) -> None:
+def _require_login_token(token: IdentityToken, issuer: Issuer, verifier: str) -> None:
     """Check that an ID token was issued for this login (OpenID Connect Core, section 3.1.3.7)."""
     claims = token.claims
     if claims["iss"] != issuer.url:
@@ -278,8 +278,8 @@ def _require_own_token(token: IdentityToken, issuer: Issuer, verifier: str) -> N
 
 def _derive_nonce(verifier: str) -> str:
     """Tie the ID token to the verifier, which protects the code even if the issuer ignores PKCE."""
-    return _hash(f"nonce {verifier}")
+    return _sha256_base64(f"nonce {verifier}")
 
 
-def _hash(text: str) -> str:
+def _sha256_base64(text: str) -> str:
     return base64.urlsafe_b64encode(hashlib.sha256(text.encode()).digest()).decode().rstrip("=")

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 import attrs
 
-from dynamo.errors import AccessDenied, BadRequest, DynamoError, NotOffered
+from dynamo.errors import AccessDenied, BadRequest, DynamoError, UnsupportedFeature
 from dynamo.features.access.credentials import NOBODY, Principal
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.limited_access import LimitedAccess
@@ -18,14 +18,14 @@ from dynamo.features.identity.rules.sts_requests import (
     read_identity_token,
     read_session_request,
 )
-from dynamo.features.identity.sessions import Sessions, VerifiedLogin
-from dynamo.features.identity.web_identity import WebIdentity
-from dynamo.features.s3.errors import DECLARATION, code_of
+from dynamo.features.identity.sessions import SessionManager, VerifiedLogin
+from dynamo.features.identity.web_identity import WebIdentityVerifier
+from dynamo.features.s3.errors import XML_DECLARATION, code_of
 from dynamo.features.s3.xml import element
-from dynamo.http.errors import Answer, error_headers, status_of
+from dynamo.http.errors import HttpResponse, error_headers, error_status
 from dynamo.http.query import count_parameters, find_values, parse_query
 from dynamo.http.request import AuditNote, Request
-from dynamo.rest.write_headers import read_small
+from dynamo.rest.write_headers import read_small_body
 from dynamo.text.keys import ROLE_ACCOUNT, name_session
 from dynamo.text.timestamps import timestamp
 
@@ -45,7 +45,7 @@ _HEADERS = (
     _ANY_ORIGIN,
     (b"Access-Control-Expose-Headers", b"Date, X-Amzn-RequestId"),
 )
-_PREFLIGHT = (
+_PREFLIGHT_HEADERS = (
     _ANY_ORIGIN,
     (b"Access-Control-Allow-Methods", b"GET, POST"),
     (b"Access-Control-Allow-Headers", b"*, Authorization"),
@@ -77,33 +77,37 @@ _S3_ERRORS = {
 class SecurityTokenService:
     """Implements `dynamo.features.s3.hooks.StsHooks`. `gate` is None if access is open."""
 
-    sessions: Sessions
-    web_identity: WebIdentity
+    sessions: SessionManager
+    web_identity: WebIdentityVerifier
     gate: AccessGate | None
 
-    async def serve(self, request: Request, request_id: str) -> Answer | None:
+    async def serve(self, request: Request, request_id: str) -> HttpResponse | None:
         if _is_preflight(request):
             request.operation = "Preflight"
-            return Answer(200, [*_PREFLIGHT])
+            return HttpResponse(200, [*_PREFLIGHT_HEADERS])
         if not _may_be_sts(request):
             return None
-        request.more_headers = (*request.more_headers, (b"X-Amzn-RequestId", request_id.encode()))
+        request.extra_headers = (*request.extra_headers, (b"X-Amzn-RequestId", request_id.encode()))
         if self.gate is not None:
             request.access = LimitedAccess(self.gate.state, NOBODY, request)
         try:
             parameters = await _read_parameters(request)
             if (action := parameters.get("Action")) is None:
                 return None
-            result = await self._perform(request, action, parameters)
+            result = await self._perform_action(request, action, parameters)
         except DynamoError as error:
-            if status_of(error) is None:
+            if error_status(error) is None:
                 raise
-            return _answer_error(error, request_id)
+            return _error_response(error, request_id)
         metadata = element("ResponseMetadata", None, element("RequestId", request_id))
-        body = _document(f"{action}Response", element(f"{action}Result", None, result), metadata)
-        return Answer(200, [*_HEADERS], body)
+        body = _render_document(
+            f"{action}Response", element(f"{action}Result", None, result), metadata
+        )
+        return HttpResponse(200, [*_HEADERS], body)
 
-    async def _perform(self, request: Request, action: str, parameters: Mapping[str, str]) -> str:
+    async def _perform_action(
+        self, request: Request, action: str, parameters: Mapping[str, str]
+    ) -> str:
         """Return the content of the action's result element."""
         if action not in ACTIONS:
             detail = f"The action {action[:60]!r} is not supported. Use {', '.join(ACTIONS)}."
@@ -115,11 +119,11 @@ class SecurityTokenService:
         if gate is None:
             if action == "GetCallerIdentity":
                 return _describe_caller(NOBODY)
-            raise NotOffered(
+            raise UnsupportedFeature(
                 "This node checks no permissions, so it cannot limit temporary credentials. "
                 "Set `access: keys` on all nodes."
             )
-        if gate.view.may_lack_metadata():
+        if gate.view.may_have_missed_metadata():
             await gate.view.require_metadata()
         if action == "GetCallerIdentity":
             return _describe_caller(_authenticate(gate, request).client)
@@ -152,7 +156,7 @@ class SecurityTokenService:
                 "the request with that key, or name your own in RoleArn.",
             )
         login = VerifiedLogin(access.key_id, session_request.name, secret=access.client.secret)
-        return await self._issue(gate, request, login, session_request)
+        return await self._issue_credentials(gate, request, login, session_request)
 
     async def _assume_role_with_web_identity(
         self, gate: AccessGate, request: Request, parameters: Mapping[str, str]
@@ -163,13 +167,15 @@ class SecurityTokenService:
         token = read_identity_token(parameters)
         login = await self.web_identity.log_in(token, session_request.role, access_of(request))
         assert login.key_id is not None, "only the console starts sessions of the admin"
-        return await self._issue(gate, request, login, session_request) + _elements(
+        return await self._issue_credentials(
+            gate, request, login, session_request
+        ) + _render_elements(
             SubjectFromWebIdentityToken=login.subject,
             Provider=login.issuer,
             Audience=login.audience,
         )
 
-    async def _issue(
+    async def _issue_credentials(
         self,
         gate: AccessGate,
         request: Request,
@@ -183,14 +189,14 @@ class SecurityTokenService:
         client = gate.credentials.open_session(session.id, session.token)
         request.access = LimitedAccess(gate.state, client, request)
         request.audit_note = AuditNote(request.operation)
-        credentials = _elements(
+        credentials = _render_elements(
             AccessKeyId=session.id,
             SecretAccessKey=session.secret,
             SessionToken=session.token,
             Expiration=timestamp(session.expires_s * 1000).replace(".000Z", "Z"),
         )
         arn, user_id = _name_caller(client)
-        user = _elements(Arn=arn, AssumedRoleId=user_id)
+        user = _render_elements(Arn=arn, AssumedRoleId=user_id)
         return element("Credentials", None, credentials) + element("AssumedRoleUser", None, user)
 
 
@@ -213,7 +219,7 @@ def _may_be_sts(request: Request) -> bool:
 
 async def _read_parameters(request: Request) -> dict[str, str]:
     """Parse the query and the body, and make the signature check cover that body."""
-    body = await read_small(request, BODY_BYTES_MAX)
+    body = await read_small_body(request, BODY_BYTES_MAX)
     fields = request.head.fields
     # Only S3 clients send this header. Other services sign the hash without sending it.
     if body or b"x-amz-content-sha256" not in fields:
@@ -242,21 +248,21 @@ def _name_caller(client: Principal) -> tuple[str, str]:
 
 def _describe_caller(client: Principal) -> str:
     arn, user_id = _name_caller(client)
-    return _elements(Arn=arn, UserId=user_id, Account=client.key_id or ROLE_ACCOUNT)
+    return _render_elements(Arn=arn, UserId=user_id, Account=client.key_id or ROLE_ACCOUNT)
 
 
-def _answer_error(error: DynamoError, request_id: str) -> Answer:
+def _error_response(error: DynamoError, request_id: str) -> HttpResponse:
     status, code = code_of(error)
     status, code = _ERRORS.get(error.code) or _S3_ERRORS.get(code, (status, code))
     fault = "Sender" if status < 500 else "Receiver"
-    details = element("Error", None, _elements(Type=fault, Code=code, Message=str(error)))
-    body = _document("ErrorResponse", details, element("RequestId", request_id))
-    return Answer(status, [*_HEADERS, *error_headers(error, status)], body)
+    details = element("Error", None, _render_elements(Type=fault, Code=code, Message=str(error)))
+    body = _render_document("ErrorResponse", details, element("RequestId", request_id))
+    return HttpResponse(status, [*_HEADERS, *error_headers(error, status)], body)
 
 
-def _elements(**texts: str) -> str:
+def _render_elements(**texts: str) -> str:
     return "".join(element(name, text) for name, text in texts.items())
 
 
-def _document(root: str, *children: str) -> bytes:
-    return DECLARATION + f'<{root} xmlns="{NAMESPACE}">{"".join(children)}</{root}>'.encode()
+def _render_document(root: str, *children: str) -> bytes:
+    return XML_DECLARATION + f'<{root} xmlns="{NAMESPACE}">{"".join(children)}</{root}>'.encode()

@@ -28,12 +28,12 @@ from dynamo.features.identity.rules.sts_requests import DURATION_S_MAX
 from dynamo.features.identity.rules.trust import Issuer, describe_claims, name_client
 from dynamo.features.identity.sessions import VerifiedLogin
 from dynamo.text.keys import role_arn
-from dynamo.text.phrases import names
+from dynamo.text.phrases import render_names
 from dynamo.text.timestamps import timestamp
 
 
 @attrs.define(eq=False)
-class WebIdentity:
+class WebIdentityVerifier:
     registry: IssuerRegistry
     client: IssuerClient
     credentials: Credentials
@@ -61,7 +61,7 @@ class WebIdentity:
                 await self.cache_of(issuer).verify_signature(token)
                 claims = self._read_claims(issuer, token)
                 client.attribute_to(claims.to_person(name))
-                self._require_new(issuer, token)
+                self._reject_logged_out(issuer, token)
                 return self._choose_key(issuer, audience, claims, role)
             except (AccessDenied, IssuerFailed) as error:
                 refusals.append(error)
@@ -82,7 +82,8 @@ class WebIdentity:
             if other.url == issuer.url and other.id != issuer.id
         }
         checks = [
-            Deferred.fromCoroutine(self._are_twins(issuer, other)) for other in namesakes.values()
+            Deferred.fromCoroutine(self._is_same_provider(issuer, other))
+            for other in namesakes.values()
         ]
         skipped_issuers = []
         for name, is_same_provider in zip(namesakes, await gatherResults(checks), strict=True):
@@ -92,7 +93,7 @@ class WebIdentity:
                 skipped_issuers.append(name)
         return skipped_issuers
 
-    async def _are_twins(self, issuer: Issuer, other_issuer: Issuer) -> bool:
+    async def _is_same_provider(self, issuer: Issuer, other_issuer: Issuer) -> bool:
         """Return True if two issuers with the same URL are provably one provider."""
         if issuer.provider == other_issuer.provider:
             return True
@@ -111,7 +112,7 @@ class WebIdentity:
             return KnownClaims(drop_unconfirmed_address(token.claims), gap, "email")
         return KnownClaims(token.claims)
 
-    def _require_new(self, issuer: Issuer, token: IdentityToken) -> None:
+    def _reject_logged_out(self, issuer: Issuer, token: IdentityToken) -> None:
         """Refuse a token that somebody has kept from before their logout."""
         logout_ms = self.registry.logouts.find_time_ms(issuer, token.registered.sub)
         if logout_ms is None:
@@ -207,9 +208,7 @@ class WebIdentity:
         if not matching_ids:
             detail = self.explain_mismatch(issuer, claims, role)
         if allowed_ids:
-            detail += (
-                f" Valid values of RoleArn: {names([role_arn(key_id) for key_id in allowed_ids])}."
-            )
+            detail += f" Valid values of RoleArn: {render_names([role_arn(key_id) for key_id in allowed_ids])}."
         elif logins:
             detail += " A rule for the admin applies only to the console."
         raise AccessDenied("access_denied", detail)

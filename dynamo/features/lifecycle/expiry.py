@@ -21,7 +21,13 @@ from dynamo.errors import NoSuchBucket
 from dynamo.features.audit.recorder import AuditLog
 from dynamo.features.conditional_writes.rules.proposals import position_after
 from dynamo.features.feed.rules.changes import EXPIRED
-from dynamo.features.lifecycle.rules import LIFECYCLE, Action, FileReview, decode_rules, is_given_up
+from dynamo.features.lifecycle.rules import (
+    LIFECYCLE,
+    Action,
+    FileReview,
+    decode_rules,
+    is_upload_expired,
+)
 from dynamo.features.s3.multipart.outcome import UploadOutcome
 from dynamo.features.versioning.reader import VersionScan, read_version_records
 from dynamo.features.versioning.rules.file_versions import (
@@ -38,7 +44,7 @@ from dynamo.features.versioning.version_changes import remove_version, replace_v
 from dynamo.kernel.coordinator.client_disconnects import require_recent_read
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult
-from dynamo.kernel.coordinator.scans import FETCH, MergedScan
+from dynamo.kernel.coordinator.scans import FETCH_KEYS, MergedScan
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import join_documents, make_documents
 from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE, with_author
@@ -46,7 +52,7 @@ from dynamo.kernel.model.formats.versions import NULL, make_id
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.model.size_limits import VERSIONS_MAX
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
 _Change = tuple[FileVersion, Action]
 
@@ -70,7 +76,7 @@ class FileExpiry:
             change = await self._review_current(bucket, key)
             if change is None or change == previous_change:
                 return
-            await self._carry_out(bucket, *change, client_left)
+            await self._apply_action(bucket, *change, client_left)
             if change[1] == "hide" or bucket.properties.conflicts == "latest":
                 return
             previous_change = change
@@ -89,16 +95,16 @@ class FileExpiry:
         for file in await self._read_versions(bucket, key, [version_id], successors):
             action = review.review(file)
             if file.id == version_id and has_successor and action == "delete":
-                await self._carry_out(bucket, file, action, client_left)
+                await self._apply_action(bucket, file, action, client_left)
             has_successor = has_successor or file.version.is_readable
 
-    async def _carry_out(
+    async def _apply_action(
         self, bucket: Bucket, file: FileVersion, action: Action, client_left: Callable[[], bool]
     ) -> None:
         if action == "hide":
-            await self._hide(bucket, file, client_left)
+            await self._add_delete_marker(bucket, file, client_left)
         else:
-            read_result = self._record_of(bucket, file, file.id)
+            read_result = self._make_read_result(bucket, file, file.id)
             notes = join_documents(file.version.notes, make_documents({EXPIRED: "true"}))
             expired_version = msgspec.structs.replace(file.version, notes=notes)
             await remove_version(
@@ -111,12 +117,12 @@ class FileExpiry:
             is_versioned = bool(versioning_of(bucket.properties))
             self.audit.record_expiry(f"{bucket.name}/{file.key}", file.id if is_versioned else "")
 
-    async def abandon_upload(self, bucket: str, key: str, upload_id: str, begun_ms: int) -> None:
+    async def abort_upload(self, bucket: str, key: str, upload_id: str, initiated_ms: int) -> None:
         """Abort a multipart upload if it has expired under the current rules."""
         try:
             bucket_info = await self.coordinator.find_bucket(bucket)
             rules = decode_rules(bucket_info.properties.document(LIFECYCLE))
-            if is_given_up(rules, key, begun_ms, self.coordinator.wall_ms(), self.day_ms):
+            if is_upload_expired(rules, key, initiated_ms, self.coordinator.wall_ms(), self.day_ms):
                 await UploadOutcome(self.coordinator, bucket, key, upload_id).abort()
         except NoSuchBucket:
             return
@@ -145,7 +151,7 @@ class FileExpiry:
 
         replicas = self.coordinator.replicas
         quorum = replicas.quorum_for(bucket, STRICT, "read")
-        return await replicas.scan_file(bucket.bucket_id, quorum, key, FETCH, find_due_change)
+        return await replicas.scan_file(bucket.bucket_id, quorum, key, FETCH_KEYS, find_due_change)
 
     async def _read_versions(
         self, bucket: Bucket, key: str, *id_groups: Sequence[str]
@@ -153,7 +159,7 @@ class FileExpiry:
         """Read groups of adjacent versions from a quorum. Return the live ones, newest first."""
         replicas = self.coordinator.replicas
         quorum = replicas.quorum_for(bucket, STRICT, "read")
-        replies = await all_results(
+        replies = await gather_results(
             read_version_records(replicas, bucket.bucket_id, quorum, key, ids) for ids in id_groups
         )
         records = {key_name: record for reply in replies for key_name, record in reply.items()}
@@ -163,7 +169,7 @@ class FileExpiry:
         ]
         return files + order.finish()
 
-    async def _hide(
+    async def _add_delete_marker(
         self, bucket: Bucket, file: FileVersion, client_left: Callable[[], bool]
     ) -> None:
         """Add a delete marker after a version. With suspended versioning it replaces `null`."""
@@ -175,7 +181,7 @@ class FileExpiry:
         draft = with_author(draft, LIFECYCLE_RULE)
         draft = msgspec.structs.replace(draft, meta={**draft.meta, EXPIRED: ""})
         if versioning_of(bucket.properties) != "Suspended":
-            read_result = self._record_of(bucket, file, marker_id)
+            read_result = self._make_read_result(bucket, file, marker_id)
         else:
             read_result = await self.coordinator.get(
                 bucket.name, file.key, options=STRICT, version_id=NULL
@@ -189,7 +195,7 @@ class FileExpiry:
         )
         self.audit.record_expiry(f"{bucket.name}/{file.key}", "")
 
-    def _record_of(self, bucket: Bucket, file: FileVersion, version_id: str) -> ReadResult:
+    def _make_read_result(self, bucket: Bucket, file: FileVersion, version_id: str) -> ReadResult:
         """Build the `ReadResult` that `replace_version` and `remove_version` expect."""
         return ReadResult(
             bucket=bucket,

@@ -12,7 +12,7 @@ from typing import Literal
 import attrs
 import msgspec
 
-from dynamo.features.object_lock.rules import why_locked
+from dynamo.features.object_lock.rules import lock_reason
 from dynamo.features.tags.rules import tags_of
 from dynamo.features.versioning.rules.file_versions import FileVersion, Versioning
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
@@ -25,13 +25,13 @@ LIFECYCLE = "lifecycle"
 
 RULES_MAX = 1000
 DAYS_MAX = 2**31 - 1
-KEPT_MAX = 100
+NONCURRENT_KEPT_MAX = 100
 DAY_MS = 24 * 60 * 60 * 1000
 
 ABANDONED_DAYS = 30
 """Days after which an incomplete multipart upload is aborted if no rule applies."""
 
-Form = Literal["", "Filter", "And"]
+FilterForm = Literal["", "Filter", "And"]
 
 
 class Filter(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -45,7 +45,7 @@ class Filter(msgspec.Struct, frozen=True, omit_defaults=True):
     smaller_than: int | None = None
     """Exclusive maximum size in bytes."""
 
-    form: Form = "Filter"
+    form: FilterForm = "Filter"
     """The XML element that enclosed the conditions, or "" for a bare `Prefix`."""
 
     def matches(self, key: str, version: Version) -> bool:
@@ -99,15 +99,15 @@ def encode_rules(rules: Sequence[LifecycleRule]) -> str:
 
 
 def decode_rules(text: str) -> tuple[LifecycleRule, ...]:
-    return _read(text) if text else ()
+    return _decode_cached(text) if text else ()
 
 
 @TextCache
-def _read(text: str) -> tuple[LifecycleRule, ...]:
+def _decode_cached(text: str) -> tuple[LifecycleRule, ...]:
     return _decode(text)
 
 
-def end_of(start_ms: int, days: int, day_ms: int = DAY_MS) -> int:
+def add_days(start_ms: int, days: int, day_ms: int = DAY_MS) -> int:
     """Add `days` to a time and round up to midnight UTC, like AWS. Test days are not rounded."""
     end_ms = start_ms + days * day_ms
     return end_ms if day_ms != DAY_MS else (end_ms // DAY_MS + 1) * DAY_MS
@@ -123,7 +123,7 @@ def expiry_of(
         if not rule.is_enabled or not rule.filter.matches(key, version):
             continue
         if rule.days is not None:
-            expirations.append((end_of(written_ms, rule.days, day_ms), rule.id))
+            expirations.append((add_days(written_ms, rule.days, day_ms), rule.id))
         elif rule.date_ms is not None:
             expirations.append((rule.date_ms, rule.id))
     return min(expirations, default=None)
@@ -134,7 +134,7 @@ def abort_time_of(
 ) -> tuple[int, str] | None:
     """Return the abort time of a multipart upload and the rule's id, or None."""
     abort_times = [
-        (end_of(initiated_ms, rule.abort_days, day_ms), rule.id)
+        (add_days(initiated_ms, rule.abort_days, day_ms), rule.id)
         for rule in rules
         if rule.is_enabled
         and rule.abort_days is not None
@@ -143,13 +143,13 @@ def abort_time_of(
     return min(abort_times, default=None)
 
 
-def is_given_up(
+def is_upload_expired(
     rules: Sequence[LifecycleRule], key: str, initiated_ms: int, now_ms: int, day_ms: int
 ) -> bool:
     """Return True if a multipart upload has expired, by a rule or by the default age limit."""
     rule_abort = abort_time_of(rules, key, initiated_ms, day_ms)
     return (
-        end_of(initiated_ms, ABANDONED_DAYS, day_ms) if rule_abort is None else rule_abort[0]
+        add_days(initiated_ms, ABANDONED_DAYS, day_ms) if rule_abort is None else rule_abort[0]
     ) <= now_ms
 
 
@@ -169,10 +169,10 @@ class FileReview:
     versioning: Versioning
     now_ms: int
     day_ms: int = DAY_MS
-    _newer: FileVersion | None = None
+    _last_retained: FileVersion | None = None
     """The last reviewed version that stays."""
 
-    _old_count: int = 0
+    _noncurrent_count: int = 0
     """Number of noncurrent versions so far that stay."""
 
     _has_unreadable: bool = False
@@ -194,15 +194,15 @@ class FileReview:
         if not file.version.is_readable:
             self._has_unreadable = True
             return None
-        if self._newer is None:
+        if self._last_retained is None:
             self._select_rules(file.key)
-            self._keep(file)
+            self._retain(file)
             return None if file.is_delete_marker else self._review_current(file)
-        replaced_ms = wall_ms_of(self._newer.version.stamp)
+        replaced_ms = wall_ms_of(self._last_retained.version.stamp)
         if self._is_outdated(file, replaced_ms) and not self._is_locked(file):
             return "delete"
-        self._old_count += 1
-        self._keep(file)
+        self._noncurrent_count += 1
+        self._retain(file)
         return None
 
     def skippable_after_ms(self) -> int | None:
@@ -210,15 +210,15 @@ class FileReview:
 
         They were replaced too recently to be due, and enough newer ones have been counted.
         """
-        if self._old_count <= self._kept_max:
+        if self._noncurrent_count <= self._kept_max:
             return None
         days = [rule.noncurrent_days or 0 for rule in self._noncurrent_rules]
         return max(self.now_ms - min(days) * self.day_ms, 0) if days else 0
 
     def finish(self) -> FileVersion | None:
         """Return the file's delete marker if it is the only version and has expired."""
-        marker = self._newer
-        if marker is None or self._old_count or not marker.is_delete_marker:
+        marker = self._last_retained
+        if marker is None or self._noncurrent_count or not marker.is_delete_marker:
             return None
         if self._has_unreadable:
             return None  # Removing the marker could resurrect the unreadable version.
@@ -226,7 +226,7 @@ class FileReview:
         for rule in self.rules:
             if not rule.is_enabled or not rule.filter.matches(marker.key, marker.version):
                 continue
-            is_past_age = rule.days is not None and self._is_over(written_ms, rule.days)
+            is_past_age = rule.days is not None and self._has_elapsed(written_ms, rule.days)
             is_past_date = rule.date_ms is not None and rule.date_ms <= self.now_ms
             if rule.removes_markers or is_past_age or is_past_date:
                 return marker
@@ -243,8 +243,8 @@ class FileReview:
         counts = (rule.noncurrent_kept or 0 for rule in self._noncurrent_rules)
         self._kept_max = max(counts, default=0)
 
-    def _keep(self, file: FileVersion) -> None:
-        self._newer = file
+    def _retain(self, file: FileVersion) -> None:
+        self._last_retained = file
         self._successors.append(file.id)
         if len(self._successors) > self._kept_max + 1:
             self._successors.popleft()
@@ -262,16 +262,16 @@ class FileReview:
     def _is_outdated(self, file: FileVersion, replaced_ms: int) -> bool:
         """Return True if a rule removes this version, which was replaced at `replaced_ms`."""
         return any(
-            self._old_count >= (rule.noncurrent_kept or 0)
-            and self._is_over(replaced_ms, rule.noncurrent_days or 0)
+            self._noncurrent_count >= (rule.noncurrent_kept or 0)
+            and self._has_elapsed(replaced_ms, rule.noncurrent_days or 0)
             and rule.filter.matches(file.key, file.version)
             for rule in self._noncurrent_rules
         )
 
-    def _is_over(self, start_ms: int, days: int) -> bool:
-        return end_of(start_ms, days, self.day_ms) <= self.now_ms
+    def _has_elapsed(self, start_ms: int, days: int) -> bool:
+        return add_days(start_ms, days, self.day_ms) <= self.now_ms
 
     def _is_locked(self, file: FileVersion) -> bool:
         return (
-            bool(file.version.notes) and why_locked(file.version, self.now_ms, bypass=False) != ""
+            bool(file.version.notes) and lock_reason(file.version, self.now_ms, bypass=False) != ""
         )

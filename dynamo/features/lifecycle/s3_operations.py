@@ -12,8 +12,8 @@ from xml.etree import ElementTree
 from dynamo.features.lifecycle.rules import (
     DAY_MS,
     DAYS_MAX,
-    KEPT_MAX,
     LIFECYCLE,
+    NONCURRENT_KEPT_MAX,
     RULES_MAX,
     Filter,
     LifecycleRule,
@@ -34,8 +34,8 @@ from dynamo.features.s3.errors import (
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
-from dynamo.features.s3.xml import child_text, element, parse, read_date, xml_answer
-from dynamo.http.errors import Answer
+from dynamo.features.s3.xml import child_text, element, parse_xml, read_date, xml_response
+from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.names import KEY_BYTES_MAX
 from dynamo.kernel.model.record import Version
@@ -44,13 +44,13 @@ from dynamo.text.timestamps import timestamp
 
 ID_MAX = 255
 _BYTES_MAX = 1024 * 1024
-_MARKS_OF_RULE = 100
+_XML_ITEMS_PER_RULE = 100
 """XML tags and attributes allowed per rule, enough for ten object tags."""
 _ACTIONS = frozenset(
     ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload")
 )
 _WHOLE_NUMBER = re.compile(r"\s*[+-]?[0-9]{1,19}\s*")
-_ABORT = (b"X-Amz-Abort-Date", b"X-Amz-Abort-Rule-Id")
+_ABORT_HEADERS = (b"X-Amz-Abort-Date", b"X-Amz-Abort-Rule-Id")
 
 _TRANSITION_SIZE = "transition size"
 _TRANSITION_SIZES = ("all_storage_classes_128K", "varies_by_storage_class")
@@ -62,13 +62,13 @@ operations = Operations()
 
 
 @operations.route("GET /bucket?lifecycle", "GetLifecycleConfiguration")
-async def get_lifecycle(store: S3Store, call: S3Call) -> Answer:
+async def get_lifecycle(store: S3Store, call: S3Call) -> HttpResponse:
     rules = decode_rules(read_configuration(call, LIFECYCLE))
     if not rules:
         raise S3Error(
             404, "NoSuchLifecycleConfiguration", "The lifecycle configuration does not exist"
         )
-    response = xml_answer("LifecycleConfiguration", [_rule_element(rule) for rule in rules])
+    response = xml_response("LifecycleConfiguration", [_rule_element(rule) for rule in rules])
     transition_size = read_configuration(call, _TRANSITION_SIZE)
     response.headers.append(
         (_TRANSITION_SIZE_HEADER, (transition_size or _TRANSITION_SIZES[0]).encode())
@@ -77,10 +77,12 @@ async def get_lifecycle(store: S3Store, call: S3Call) -> Answer:
 
 
 @operations.route("PUT /bucket?lifecycle", "PutLifecycleConfiguration")
-async def put_lifecycle(store: S3Store, call: S3Call) -> Answer:
+async def put_lifecycle(store: S3Store, call: S3Call) -> HttpResponse:
     call.access.require("configure", call.bucket)
     body = await read_document(store, call, _BYTES_MAX)
-    root = parse(body, "LifecycleConfiguration", call, marks_max=RULES_MAX * _MARKS_OF_RULE)
+    root = parse_xml(
+        body, "LifecycleConfiguration", call, max_items=RULES_MAX * _XML_ITEMS_PER_RULE
+    )
     rule_elements = root.findall("Rule")
     if not 0 < len(rule_elements) <= RULES_MAX:
         raise malformed_xml(f"Send 1 to {RULES_MAX} elements named Rule.")
@@ -94,19 +96,21 @@ async def put_lifecycle(store: S3Store, call: S3Call) -> Answer:
         )
     documents = {LIFECYCLE: encode_rules(rules), _TRANSITION_SIZE: transition_size}
     await change_configuration(store, call, documents)
-    return Answer(200, [(_TRANSITION_SIZE_HEADER, transition_size.encode())])
+    return HttpResponse(200, [(_TRANSITION_SIZE_HEADER, transition_size.encode())])
 
 
 @operations.route("DELETE /bucket?lifecycle", "PutLifecycleConfiguration")
-async def delete_lifecycle(store: S3Store, call: S3Call) -> Answer:
+async def delete_lifecycle(store: S3Store, call: S3Call) -> HttpResponse:
     await change_configuration(store, call, {LIFECYCLE: "", _TRANSITION_SIZE: ""})
-    return Answer(204, [])
+    return HttpResponse(204, [])
 
 
 class ExpiryHeaders:
     """Implements `ExpiryHooks`: adds expiration and abort headers to S3 responses."""
 
-    def of_object(self, properties: BucketProperties, key: str, version: Version) -> Headers:
+    def expiration_headers(
+        self, properties: BucketProperties, key: str, version: Version
+    ) -> Headers:
         rules = properties.document(LIFECYCLE)
         expiry = expiry_of(decode_rules(rules), key, version) if rules else None
         if expiry is None:
@@ -114,9 +118,11 @@ class ExpiryHeaders:
         date, rule_id = _header_values(*expiry)
         return [(b"X-Amz-Expiration", b'expiry-date="%b", rule-id="%b"' % (date, rule_id))]
 
-    def of_upload(self, properties: BucketProperties, key: str, initiated_ms: int) -> Headers:
+    def abort_headers(self, properties: BucketProperties, key: str, initiated_ms: int) -> Headers:
         abort = abort_time_of(decode_rules(properties.document(LIFECYCLE)), key, initiated_ms)
-        return [] if abort is None else list(zip(_ABORT, _header_values(*abort), strict=True))
+        return (
+            [] if abort is None else list(zip(_ABORT_HEADERS, _header_values(*abort), strict=True))
+        )
 
 
 def _header_values(time_ms: int, rule_id: str) -> tuple[bytes, bytes]:
@@ -243,9 +249,9 @@ def _read_noncurrent(expiration: ElementTree.Element | None) -> tuple[int | None
     days = None
     if keep_count is None or expiration.find("NoncurrentDays") is not None:
         days = _read_days(expiration, "NoncurrentDays", "NoncurrentVersionExpiration")
-    if keep_count is not None and not 0 < keep_count <= KEPT_MAX:
+    if keep_count is not None and not 0 < keep_count <= NONCURRENT_KEPT_MAX:
         raise invalid_argument(
-            f"'NewerNoncurrentVersions' must be a whole number from 1 to {KEPT_MAX}."
+            f"'NewerNoncurrentVersions' must be a whole number from 1 to {NONCURRENT_KEPT_MAX}."
         )
     return days, keep_count
 
@@ -278,7 +284,7 @@ def _rule_element(rule: LifecycleRule) -> str:
         element("ID", rule.id),
         element("Status", "Enabled" if rule.is_enabled else "Disabled"),
     ]
-    conditions = _conditions(rule.filter)
+    conditions = _filter_elements(rule.filter)
     if rule.filter.form == "And":
         elements.append(element("Filter", None, element("And", None, *conditions)))
     elif rule.filter.form == "Filter":
@@ -293,7 +299,7 @@ def _rule_element(rule: LifecycleRule) -> str:
         marker_element = element("ExpiredObjectDeleteMarker", rule.removes_markers)
         elements.append(element("Expiration", None, marker_element))
     if rule.noncurrent_days is not None or rule.noncurrent_kept is not None:
-        limits = _given(
+        limits = _optional_elements(
             NoncurrentDays=None if rule.is_count_only else rule.noncurrent_days,
             NewerNoncurrentVersions=rule.noncurrent_kept,
         )
@@ -304,17 +310,17 @@ def _rule_element(rule: LifecycleRule) -> str:
     return element("Rule", None, *elements)
 
 
-def _conditions(rule_filter: Filter) -> list[str]:
-    elements = _given(Prefix=rule_filter.prefix)
+def _filter_elements(rule_filter: Filter) -> list[str]:
+    elements = _optional_elements(Prefix=rule_filter.prefix)
     elements += [
         element("Tag", None, element("Key", name), element("Value", value))
         for name, value in rule_filter.tags
     ]
-    return elements + _given(
+    return elements + _optional_elements(
         ObjectSizeGreaterThan=rule_filter.larger_than, ObjectSizeLessThan=rule_filter.smaller_than
     )
 
 
-def _given(**values: object) -> list[str]:
+def _optional_elements(**values: object) -> list[str]:
     """Return an element for each value that is not None."""
     return [element(name, value) for name, value in values.items() if value is not None]

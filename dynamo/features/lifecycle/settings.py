@@ -16,8 +16,8 @@ from msgspec import UNSET, Meta, UnsetType
 from dynamo.errors import BadRequest
 from dynamo.features.lifecycle.rules import (
     DAYS_MAX,
-    KEPT_MAX,
     LIFECYCLE,
+    NONCURRENT_KEPT_MAX,
     RULES_MAX,
     Filter,
     LifecycleRule,
@@ -37,7 +37,7 @@ class _OldVersions(msgspec.Struct, forbid_unknown_fields=True):
     days: _Days
     """Days for which a version is retained after it becomes noncurrent."""
 
-    kept: Annotated[int, Meta(ge=1, le=KEPT_MAX)] | None = None
+    kept: Annotated[int, Meta(ge=1, le=NONCURRENT_KEPT_MAX)] | None = None
     """Noncurrent versions of each file that are retained regardless of age."""
 
 
@@ -56,11 +56,11 @@ class KeptVersions(msgspec.Struct):
     kept: int | None
 
 
-_OLD = f'a rule like {{"days": 30}}, with at least 1 day and optionally "kept" from 1 to {KEPT_MAX}'
-_EXPIRY = 'a list like [{"prefix": "logs/", "days": 30}], with at least 1 day'
+_OLD_VERSIONS_HELP = f'a rule like {{"days": 30}}, with at least 1 day and optionally "kept" from 1 to {NONCURRENT_KEPT_MAX}'
+_EXPIRY_HELP = 'a list like [{"prefix": "logs/", "days": 30}], with at least 1 day'
 
-NewOldVersions = Annotated[_OldVersions, Meta(description=_OLD)]
-NewExpiry = Annotated[list[_Expiry], Meta(description=_EXPIRY)]
+NewOldVersions = Annotated[_OldVersions, Meta(description=_OLD_VERSIONS_HELP)]
+NewExpiry = Annotated[list[_Expiry], Meta(description=_EXPIRY_HELP)]
 
 
 def describe_rules(
@@ -68,7 +68,7 @@ def describe_rules(
 ) -> tuple[KeptVersions | None, list[ExpiryRule], list[str]]:
     """Return the `old_versions`, the `expiry` and the `other_rules` of a bucket."""
     rules = decode_rules(properties.document(LIFECYCLE))
-    noncurrent_rule = _rule_of_old_versions(rules)
+    noncurrent_rule = _find_noncurrent_rule(rules)
     return (
         None
         if noncurrent_rule is None
@@ -90,7 +90,7 @@ def change_rules(
     """Return the updated lifecycle entry of the bucket configuration. Raises `BadRequest`."""
     rules = list(decode_rules(properties.document(LIFECYCLE)))
     if old_versions is not UNSET:
-        previous_rule = _rule_of_old_versions(rules)
+        previous_rule = _find_noncurrent_rule(rules)
         rules = [rule for rule in rules if rule is not previous_rule]
         if old_versions is not None:
             days = old_versions.days
@@ -128,7 +128,7 @@ def _new_rule(
     return LifecycleRule(rule_id, True, Filter(prefix=prefix), **actions)
 
 
-def _only_does(rule: LifecycleRule, *fields: str) -> bool:
+def _has_only_actions(rule: LifecycleRule, *fields: str) -> bool:
     """Return True if a rule is enabled, filters only by prefix, and sets only `fields`."""
     prefix_filter = Filter(prefix=rule.filter.prefix, form=rule.filter.form)
     return rule == LifecycleRule(
@@ -137,15 +137,15 @@ def _only_does(rule: LifecycleRule, *fields: str) -> bool:
 
 
 def _is_expiry(rule: LifecycleRule) -> bool:
-    return rule.days is not None and _only_does(rule, "days")
+    return rule.days is not None and _has_only_actions(rule, "days")
 
 
 def _expiry_of(rule: LifecycleRule) -> _Expiry:
     return _Expiry(rule.days or 0, rule.filter.prefix or "")
 
 
-def _rule_of_old_versions(rules: Sequence[LifecycleRule]) -> LifecycleRule | None:
+def _find_noncurrent_rule(rules: Sequence[LifecycleRule]) -> LifecycleRule | None:
     """Return the first bucket-wide rule that only expires noncurrent versions."""
     fields = ("noncurrent_days", "noncurrent_kept", "removes_markers")
     candidates = (rule for rule in rules if rule.noncurrent_days and not rule.filter.prefix)
-    return next((rule for rule in candidates if _only_does(rule, *fields)), None)
+    return next((rule for rule in candidates if _has_only_actions(rule, *fields)), None)

@@ -31,7 +31,7 @@ from dynamo.features.lifecycle.rules import (
     FileReview,
     LifecycleRule,
     decode_rules,
-    is_given_up,
+    is_upload_expired,
 )
 from dynamo.features.versioning.rules.file_versions import (
     SALT_MAX,
@@ -42,7 +42,7 @@ from dynamo.features.versioning.rules.file_versions import (
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.upload_names import MARKERS, upload_of
+from dynamo.kernel.model.formats.upload_names import MARKERS, parse_upload_key
 from dynamo.kernel.model.formats.versions import make_id, record_key
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import Record
@@ -59,7 +59,7 @@ RETRY_S = 60.0
 FAILURES_MAX = 3
 """Consecutive failures after which a scan leaves the rest of a file to the next scan."""
 
-STORE_MS = 30_000
+CHECKPOINT_MS = 30_000
 """Milliseconds between two writes of a running scan's cursor."""
 
 IDLE_MAX_S = 60.0
@@ -83,8 +83,8 @@ class _Candidate(NamedTuple):
 class _FailedScans(NamedTuple):
     """The consecutive scans of a bucket that had failures."""
 
-    number: int
-    why: str
+    streak: int
+    reason: str
 
 
 @attrs.define
@@ -106,7 +106,7 @@ class _BucketScan:
     key: str = ""
     """The key of the current file."""
 
-    why_failed: str = ""
+    failure_reason: str = ""
     """The scan's last failure, or ""."""
 
     failing_key: str = ""
@@ -118,7 +118,7 @@ class _BucketScan:
 
 
 @attrs.define(eq=False)
-class Lifecycle(Task):
+class LifecycleTask(Task):
     name = "lifecycle"
 
     coordinator: Coordinator
@@ -127,68 +127,70 @@ class Lifecycle(Task):
     """Length of a day in seconds. Only tests change it."""
 
     audit: AuditLog
-    done: int = 0
+    handled_count: int = 0
     """Files, versions and uploads that `FileExpiry` has handled."""
 
     _cursors: dict[bytes, ScanCursor] = attrs.field(init=False)
-    _stored: set[bytes] = attrs.field(init=False)
+    _stored_ids: set[bytes] = attrs.field(init=False)
     """The ids of the buckets that have a cursor on disk."""
 
-    _due: deque[bytes] = attrs.field(factory=deque)
-    _requested: set[bytes] = attrs.field(factory=set)
+    _due_ids: deque[bytes] = attrs.field(factory=deque)
+    _requested_ids: set[bytes] = attrs.field(factory=set)
     """The ids of the buckets that need a full scan before it is due."""
 
-    _failed: dict[bytes, _FailedScans] = attrs.field(factory=dict)
-    _current: _BucketScan | None = None
+    _failed_scans: dict[bytes, _FailedScans] = attrs.field(factory=dict)
+    _current_scan: _BucketScan | None = None
     _expiry: FileExpiry = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._expiry = FileExpiry(self.coordinator, max(1, round(self.day_s * 1000)), self.audit)
         self._cursors = read_cursors(self.records.engine.view())
-        self._stored = set(self._cursors)
+        self._stored_ids = set(self._cursors)
         self.idle_s = min(IDLE_MAX_S, self._expiry.day_ms / 1000 / RETRIES_A_DAY)
 
     def progress(self) -> tuple[int, int | None]:
-        return self.done, None
+        return self.handled_count, None
 
-    def why_failing(self) -> str:
+    def failure_reason(self) -> str:
         """Return a failure that the repetition of a scan has not resolved."""
-        return next((scans.why for scans in self._failed.values() if scans.number > 1), "")
+        return next((scans.reason for scans in self._failed_scans.values() if scans.streak > 1), "")
 
     def member_appeared(self, name: str) -> None:
-        self._requested.update(self._failed)
-        self._failed.clear()
+        self._requested_ids.update(self._failed_scans)
+        self._failed_scans.clear()
 
     def hurry(self) -> None:
-        self._requested = set(self.coordinator.buckets.table.live)
+        self._requested_ids = set(self.coordinator.buckets.table.live)
 
     async def step(self) -> bool:
         live_buckets = self.coordinator.buckets.table.live
-        if self._current is None and not self._due:
+        if self._current_scan is None and not self._due_ids:
             for bucket_id in sorted(self._cursors.keys() - live_buckets.keys()):
-                await self._store(bucket_id, None)
+                await self._store_cursor(bucket_id, None)
                 del self._cursors[bucket_id]
-                self._failed.pop(bucket_id, None)
-            self._due.extend(
+                self._failed_scans.pop(bucket_id, None)
+            self._due_ids.extend(
                 bucket_id for bucket_id, bucket in live_buckets.items() if self._is_scan_due(bucket)
             )
-        while self._current is None and self._due:
-            if (bucket := live_buckets.get(self._due.popleft())) is not None:
-                self._current = self._start_scan(bucket)
-        if (scan := self._current) is None:
+        while self._current_scan is None and self._due_ids:
+            if (bucket := live_buckets.get(self._due_ids.popleft())) is not None:
+                self._current_scan = self._start_scan(bucket)
+        if (scan := self._current_scan) is None:
             return False
         current_bucket = live_buckets.get(scan.bucket.bucket_id)
         if current_bucket is None or current_bucket.properties != scan.bucket.properties:
-            self._current = None  # The scan resumes from its cursor, unless the rules have changed.
+            self._current_scan = (
+                None  # The scan resumes from its cursor, unless the rules have changed.
+            )
         else:
-            await self._advance(scan)
+            await self._advance_scan(scan)
         return True
 
     def _is_scan_due(self, bucket: Bucket) -> bool:
         cursor = self._cursors.get(bucket.bucket_id)
         if cursor is None or cursor.after is not None or cursor.rules != rules_digest(bucket):
             return True
-        if bucket.bucket_id in self._requested:
+        if bucket.bucket_id in self._requested_ids:
             return True
         # The upper bound matters if the clock was set back.
         return not 0 < cursor.next_ms - self.coordinator.wall_ms() <= self._expiry.day_ms
@@ -201,13 +203,13 @@ class Lifecycle(Task):
         if cursor is None or cursor.after is None or cursor.rules != digest:
             cursor = ScanCursor(digest, (now_ms // DAY_MS + 1) * DAY_MS, b"")
             self._cursors[bucket.bucket_id] = cursor
-            self._requested.discard(bucket.bucket_id)
+            self._requested_ids.discard(bucket.bucket_id)
         rules = decode_rules(bucket.properties.document(LIFECYCLE))
         return _BucketScan(
             bucket, rules, _scan_prefixes(rules), cursor, now_ms, cursor.after or b""
         )
 
-    async def _advance(self, scan: _BucketScan) -> None:
+    async def _advance_scan(self, scan: _BucketScan) -> None:
         """Apply the rules to the next page of records, and move the cursor."""
         bucket = scan.bucket
         corrupt_keys = set[bytes]()
@@ -219,55 +221,61 @@ class Lifecycle(Task):
         candidates, uploads = self._find_due(scan, page, corrupt_keys)
         for candidate in candidates:
             if not scan.has_given_up(candidate.key):
-                await self._attempt(scan, candidate.key, self._expire(bucket.name, candidate))
+                await self._try_expiration(
+                    scan, candidate.key, self._expire(bucket.name, candidate)
+                )
         for upload in uploads:
-            await self._attempt(scan, upload[0], self._expiry.abandon_upload(bucket.name, *upload))
+            await self._try_expiration(
+                scan, upload[0], self._expiry.abort_upload(bucket.name, *upload)
+            )
         if is_last:
             self._record_outcome(scan)
         else:
             _skip_versions(scan)
         after = None if is_last else max(_key_before(scan.key), scan.cursor.after or b"")
         cursor = self._cursors[bucket.bucket_id] = scan.cursor._replace(after=after)
-        self._current = None if is_last else scan
-        if is_last or abs(self.coordinator.wall_ms() - scan.stored_ms) >= STORE_MS:
+        self._current_scan = None if is_last else scan
+        if is_last or abs(self.coordinator.wall_ms() - scan.stored_ms) >= CHECKPOINT_MS:
             scan.stored_ms = self.coordinator.wall_ms()
-            await self._store(bucket.bucket_id, None if is_short else cursor)
+            await self._store_cursor(bucket.bucket_id, None if is_short else cursor)
 
-    async def _store(self, bucket_id: bytes, cursor: ScanCursor | None) -> None:
-        if cursor is not None or bucket_id in self._stored:
+    async def _store_cursor(self, bucket_id: bytes, cursor: ScanCursor | None) -> None:
+        if cursor is not None or bucket_id in self._stored_ids:
             await self.records.submit(
                 lambda txn, _: write_cursor(txn, bucket_id, cursor), frees_space=True
             )
-            (self._stored.discard if cursor is None else self._stored.add)(bucket_id)
+            (self._stored_ids.discard if cursor is None else self._stored_ids.add)(bucket_id)
 
     def _expire(self, bucket_name: str, candidate: _Candidate) -> Awaitable[None]:
         if candidate.version_id:
             return self._expiry.expire_noncurrent(bucket_name, *candidate)
         return self._expiry.expire_current(bucket_name, candidate.key)
 
-    async def _attempt(self, scan: _BucketScan, key: str, expiration: Awaitable[None]) -> None:
+    async def _try_expiration(
+        self, scan: _BucketScan, key: str, expiration: Awaitable[None]
+    ) -> None:
         try:
             await expiration
         except NoSuchBucket:
             return  # The next step ends the scan.
         except DynamoError as error:
             log.debug("A lifecycle rule could not be applied to a file yet: {why}", why=error)
-            scan.why_failed = f"{key!r} in bucket {scan.bucket.name!r} cannot expire: {error}"
+            scan.failure_reason = f"{key!r} in bucket {scan.bucket.name!r} cannot expire: {error}"
             scan.failures = scan.failures + 1 if key == scan.failing_key else 1
             scan.failing_key = key
             self._repeat_within(scan, inf)  # The cursor keeps this if the scan is interrupted.
         else:
             scan.failures = 0
-            self.done += 1
+            self.handled_count += 1
 
     def _record_outcome(self, scan: _BucketScan) -> None:
         """Schedule the repetition of a finished scan if it had failures."""
-        failed_scans = self._failed.pop(scan.bucket.bucket_id, _FailedScans(0, ""))
-        if scan.why_failed:
-            self._failed[scan.bucket.bucket_id] = _FailedScans(
-                failed_scans.number + 1, scan.why_failed
+        failed_scans = self._failed_scans.pop(scan.bucket.bucket_id, _FailedScans(0, ""))
+        if scan.failure_reason:
+            self._failed_scans[scan.bucket.bucket_id] = _FailedScans(
+                failed_scans.streak + 1, scan.failure_reason
             )
-            self._repeat_within(scan, backoff(failed_scans.number, RETRY_S, DAY_MS / 1000))
+            self._repeat_within(scan, backoff(failed_scans.streak, RETRY_S, DAY_MS / 1000))
 
     def _repeat_within(self, scan: _BucketScan, delay_s: float) -> None:
         """Bring the next scan forward, to at least `RETRIES_A_DAY` scans a day."""
@@ -295,7 +303,7 @@ class Lifecycle(Task):
             scan.after = raw_key
             if raw_key in corrupt_keys:
                 self.records.request_repair(scan.bucket.bucket_id, raw_key)
-            upload = upload_of(name) if "\0" in name else None
+            upload = parse_upload_key(name) if "\0" in name else None
             if upload is not None:
                 # Include corrupt records: if all replicas are, nothing else aborts the upload.
                 may_exist = record.siblings() or raw_key in corrupt_keys
@@ -305,14 +313,14 @@ class Lifecycle(Task):
             if raw_key in corrupt_keys:
                 continue
             for version in scan.order.add(name, record):
-                candidates += self._review(scan, version)
+                candidates += self._review_version(scan, version)
         if len(page) == STEP_RECORDS:
             return candidates, list(uploads)
         for version in scan.order.finish():
-            candidates += self._review(scan, version)
+            candidates += self._review_version(scan, version)
         return [*candidates, *_close_file(scan)], list(uploads)
 
-    def _review(self, scan: _BucketScan, version: FileVersion) -> list[_Candidate]:
+    def _review_version(self, scan: _BucketScan, version: FileVersion) -> list[_Candidate]:
         """Return a version if it is due, after the previous file's delete marker if that is."""
         candidates: list[_Candidate] = []
         if version.key != scan.key:
@@ -334,7 +342,7 @@ class Lifecycle(Task):
     def _should_abort(self, scan: _BucketScan, name: str, upload: tuple[str, str, int]) -> bool:
         """Return True if a multipart upload has expired and this node is responsible for it."""
         key, _, initiated_ms = upload
-        is_due = is_given_up(
+        is_due = is_upload_expired(
             scan.rules, key, initiated_ms, self.coordinator.wall_ms(), self._expiry.day_ms
         )
         return is_due and self._is_responsible(scan.bucket, name)

@@ -10,7 +10,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from dynamo.errors import AccessDenied, Refused, SettingsFull
+from dynamo.errors import AccessDenied, OperationRefused, SettingsFull
 from dynamo.features.access.permissions import access_of
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors.mismatches import Difference
@@ -29,17 +29,17 @@ from dynamo.features.mirrors.s3_client.bucket_setup import list_limits
 from dynamo.features.mirrors.service import Mirrors
 from dynamo.features.mirrors.verify import Depth, verify_page
 from dynamo.features.versioning.rules.file_versions import versioning_of
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import Named, Returned, about, describe
+from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.names import check_prefix, decode_bucket, decode_path
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 
-_ID: Named = {"mirror_id": about(str, "The id of a mirror.")}
-_NO_MIRROR = Refused("no_such_mirror", "The bucket has no such mirror.")
+_ID_PARAMETER: ParameterTypes = {"mirror_id": documented(str, "The id of a mirror.")}
+_NO_MIRROR = OperationRefused("no_such_mirror", "The bucket has no such mirror.")
 
 
 class _NewMirror(msgspec.Struct, forbid_unknown_fields=True):
@@ -152,28 +152,28 @@ class MirrorsApi:
     app = ApiRoutes()
 
     @app.route("/v1/mirrors", methods=["GET"])
-    @describe("Mirrors", needs="any key", answers={200: _Mirrors})
-    async def list_mirrors(self, request: Request) -> Answer:
+    @describe("Mirrors", needs="any key", responses={200: _Mirrors})
+    async def list_mirrors(self, request: Request) -> HttpResponse:
         """List the mirrors."""
         read_query(request, NO_PARAMETERS)
         access = access_of(request)
         mirrors = [
-            _Mirror(**self._describe(bucket, mirror))
+            _Mirror(**self._describe_mirror(bucket, mirror))
             for bucket in await self.mirrors.coordinator.list_buckets()
             for mirror in mirrors_of(bucket.properties)
             if access.is_allowed("GetReplicationConfiguration", bucket.name)
         ]
-        return json_answer(_Mirrors(mirrors))
+        return json_response(_Mirrors(mirrors))
 
     @app.route("/v1/buckets/<bucket>/mirrors", methods=["POST"])
     @describe(
         "Mirrors",
         needs="PutReplicationConfiguration",
         body=_NewMirror,
-        answers={200: _AddedMirror},
+        responses={200: _AddedMirror},
         errors=(REMOTE_FAILED, SettingsFull),
     )
-    async def add_mirror(self, request: Request, bucket: str) -> Answer:
+    async def add_mirror(self, request: Request, bucket: str) -> HttpResponse:
         """Create or update a mirror, and rescan all files."""
         params = await read_json(request, _NewMirror, BODY_BYTES_MAX)
         mirrors = self.mirrors
@@ -181,7 +181,7 @@ class MirrorsApi:
         target_bucket = check_target_bucket(params.bucket or source.name)
         remote_name = params.remote
         remote = mirrors.remotes.all().get(params.remote)
-        if remote is None or not remote.is_for(source, target_bucket):
+        if remote is None or not remote.is_allowed_for(source, target_bucket):
             raise bad_mirror(
                 f"There is no remote {remote_name!r} that this bucket may use. Specify an http:// "
                 "or https:// URL, or ask an operator to run `dynamo remote add`."
@@ -201,7 +201,9 @@ class MirrorsApi:
             )
             # An existing mirror keeps its id, which an S3 replication rule may have set.
             new_rule = (
-                new_rule if old_rule is None else replace(old_rule.resumed(now_ms), is_enabled=True)
+                new_rule
+                if old_rule is None
+                else replace(old_rule.with_rescan(now_ms), is_enabled=True)
             )
             return (
                 new_rule
@@ -209,26 +211,26 @@ class MirrorsApi:
                 else new_rule.with_deletes(_DELETES[params.deletes])
             )
 
-        fields = await self._change(source, route, edit)
+        fields = await self._update_mirror(source, route, edit)
         loses_versions = bool(versioning_of(source.properties)) and not capabilities.has_versions
         limits = []
         if capabilities.greeting is None:
             target = mirrors.open_bucket(remote, target_bucket, params.prefix)
             limits = await list_limits(target, source, has_versions=capabilities.has_versions)
-        return json_answer(_AddedMirror(**fields, loses_versions=loses_versions, limits=limits))
+        return json_response(_AddedMirror(**fields, loses_versions=loses_versions, limits=limits))
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>", methods=["DELETE"])
     @describe(
         "Mirrors",
         needs="PutReplicationConfiguration",
-        path=_ID,
-        answers={204: Returned(text="The mirror was removed.")},
+        path=_ID_PARAMETER,
+        responses={204: ResponseSpec(description="The mirror was removed.")},
         errors=(_NO_MIRROR,),
     )
-    async def remove_mirror(self, request: Request, bucket: str, mirror_id: str) -> Answer:
+    async def remove_mirror(self, request: Request, bucket: str, mirror_id: str) -> HttpResponse:
         """Remove a mirror. Files on the target are kept."""
         read_query(request, NO_PARAMETERS)
-        source, removed_mirror = await self._find(bucket, mirror_id)
+        source, removed_mirror = await self._find_mirror(bucket, mirror_id)
         coordinator = self.mirrors.coordinator
         remotes = self.mirrors.remotes
 
@@ -247,22 +249,22 @@ class MirrorsApi:
             mirror.remote != removed_mirror.remote for mirror in remaining_mirrors
         ):
             await remotes.remove(removed_mirror.remote)
-        return Answer(204, [])
+        return HttpResponse(204, [])
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>/resume", methods=["POST"])
     @describe(
         "Mirrors",
         needs="PutReplicationConfiguration",
-        path=_ID,
+        path=_ID_PARAMETER,
         body=_Resumption,
-        answers={200: _Mirror},
+        responses={200: _Mirror},
         errors=(_NO_MIRROR,),
     )
-    async def resume_mirror(self, request: Request, bucket: str, mirror_id: str) -> Answer:
+    async def resume_mirror(self, request: Request, bucket: str, mirror_id: str) -> HttpResponse:
         """Rescan all files of a mirror, and optionally resolve its conflicts."""
         params = await read_json(request, _Resumption)
         decision = params.decision
-        source, mirror = await self._find(bucket, mirror_id)
+        source, mirror = await self._find_mirror(bucket, mirror_id)
         access_of(request).require("MirrorFiles", source.name, mirror.prefix)
         if decision == "fetch":
             access_of(request).require("FetchFiles", source.name, mirror.prefix)
@@ -280,34 +282,36 @@ class MirrorsApi:
 
         def edit(old_rule: MirrorRule | None, now_ms: int) -> MirrorRule:
             if old_rule is None:
-                raise Refused("no_such_mirror", "The mirror was removed by a concurrent request.")
-            new_rule = old_rule.resumed(now_ms, decision)
+                raise OperationRefused(
+                    "no_such_mirror", "The mirror was removed by a concurrent request."
+                )
+            new_rule = old_rule.with_rescan(now_ms, decision)
             return (
                 replace(new_rule, verified_ms=new_rule.resumed_ms) if params.verified else new_rule
             )
 
-        return json_answer(_Mirror(**await self._change(source, mirror.route, edit)))
+        return json_response(_Mirror(**await self._update_mirror(source, mirror.route, edit)))
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>/verify", methods=["POST"])
     @describe(
         "Mirrors",
         needs="PutReplicationConfiguration",
-        path=_ID,
+        path=_ID_PARAMETER,
         body=_Verification,
-        answers={200: _VerifiedPage},
+        responses={200: _VerifiedPage},
         errors=(_NO_MIRROR, REMOTE_FAILED),
     )
-    async def verify_mirror(self, request: Request, bucket: str, mirror_id: str) -> Answer:
+    async def verify_mirror(self, request: Request, bucket: str, mirror_id: str) -> HttpResponse:
         """Compare one page of files with the target, and optionally repair differences."""
         params = await read_json(request, _Verification, BODY_BYTES_MAX)
-        source, mirror = await self._find(bucket, mirror_id)
+        source, mirror = await self._find_mirror(bucket, mirror_id)
         access_of(request).require("MirrorFiles", source.name, mirror.prefix)
         try:
             replicator = self.mirrors.find_replicator(source, mirror)
             after = check_prefix(params.after)
             page = await verify_page(replicator, after, params.depth, repairs=params.repair)
         except DeliveryFailed as error:
-            raise Refused("remote_failed", str(error)) from None
+            raise OperationRefused("remote_failed", str(error)) from None
         differences = [
             _Difference(
                 key=key,
@@ -322,19 +326,21 @@ class MirrorsApi:
             if mismatch.difference != "kept" or (mismatch.risk and params.depth == "listing")
         ]
         retained_count = sum(mismatch.difference == "kept" for mismatch in page.mismatches.values())
-        return json_answer(
+        return json_response(
             _VerifiedPage(page.files, differences, retained_count, page.unread, page.next)
         )
 
-    async def _find(self, bucket: str, mirror_id: str) -> tuple[Bucket, MirrorRule]:
+    async def _find_mirror(self, bucket: str, mirror_id: str) -> tuple[Bucket, MirrorRule]:
         source = await self.mirrors.coordinator.find_bucket(decode_bucket(bucket))
         decoded_id = decode_path(mirror_id.encode())
         for mirror in mirrors_of(source.properties):
             if mirror.id == decoded_id:
                 return source, mirror
-        raise Refused("no_such_mirror", f"The bucket {source.name!r} has no mirror {decoded_id!r}.")
+        raise OperationRefused(
+            "no_such_mirror", f"The bucket {source.name!r} has no mirror {decoded_id!r}."
+        )
 
-    async def _change(
+    async def _update_mirror(
         self,
         source: Bucket,
         route: tuple[str, str, str],
@@ -352,10 +358,10 @@ class MirrorsApi:
         updated_bucket = await coordinator.change_documents(source.name, edit_all)
         for mirror in mirrors_of(updated_bucket.properties):
             if mirror.route == route:
-                return self._describe(updated_bucket, mirror)
-        raise Refused("no_such_mirror", "The mirror was removed by a concurrent request.")
+                return self._describe_mirror(updated_bucket, mirror)
+        raise OperationRefused("no_such_mirror", "The mirror was removed by a concurrent request.")
 
-    def _describe(self, bucket: Bucket, mirror: MirrorRule) -> dict[str, Any]:
+    def _describe_mirror(self, bucket: Bucket, mirror: MirrorRule) -> dict[str, Any]:
         remote = self.mirrors.remotes.all().get(mirror.remote)
         return {
             "bucket": bucket.name,
@@ -367,7 +373,7 @@ class MirrorsApi:
             "markers": mirror.deletes != "none",
             "enabled": mirror.is_enabled,
             "bytes_per_second": (remote and remote.bytes_per_s) or None,
-            "delivery": self.mirrors.delivery_of(bucket, mirror).id,
+            "delivery": self.mirrors.make_delivery(bucket, mirror).id,
         }
 
 

@@ -13,14 +13,14 @@ from msgspec.structs import replace
 
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
-from dynamo.features.mirrors.read_copies import read_copy, size_in
-from dynamo.features.mirrors.rules.last_copies import TIME_MARGIN_MS, Copy, OverwriteGuard
+from dynamo.features.mirrors.read_copies import read_copy, read_size
+from dynamo.features.mirrors.rules.last_copies import TIME_MARGIN_MS, OverwriteGuard, TargetCopy
 from dynamo.features.mirrors.s3_client.header_encoding import META
 from dynamo.features.mirrors.s3_client.labels import decoded_headers
-from dynamo.features.mirrors.s3_client.remote_bucket import etag_in
+from dynamo.features.mirrors.s3_client.remote_bucket import read_etag
 from dynamo.features.mirrors.s3_client.uploader import Uploader
 from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION
-from dynamo.features.mirrors.source_bucket import Original, SourceBucket, WantedFile
+from dynamo.features.mirrors.source_bucket import FileToSync, SourceBucket, SourceVersion
 from dynamo.features.tags.rules import TAGS, encode_tags
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.request_body import BufferedBody
@@ -32,20 +32,20 @@ from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, make_id, record_key
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.names import check_key
-from dynamo.rest.write_headers import STORED
+from dynamo.rest.write_headers import STORED_HEADERS
 
 _ETAG = re.compile(r"[0-9a-f]{1,64}(-[0-9]{1,5})?")
 
 
 @attrs.frozen
-class Fetcher:
+class CopyFetcher:
     """Imports target copies with their original timestamps and version ids."""
 
     source: SourceBucket
     uploader: Uploader
     guard: OverwriteGuard
 
-    async def fetch(self, key: str, copies: Sequence[Copy]) -> None:
+    async def fetch_copies(self, key: str, copies: Sequence[TargetCopy]) -> None:
         """Import these versions of a file. Raise `DynamoError` if any fails."""
         has_versions = bool(versioning_of(self.source.bucket.properties))
         imports = []
@@ -60,74 +60,78 @@ class Fetcher:
             imports.append((stamp, version_id, copy))
         # Import newest first, so that an older version never becomes current.
         for stamp, version_id, copy in sorted(imports, reverse=True):
-            await self._fetch_one(key, copy, version_id, stamp)
+            await self._fetch_copy(key, copy, version_id, stamp)
 
-    async def _fetch_one(self, key: str, copy: Copy, version_id: str, stamp: int) -> None:
-        original = await self.source.read_one(WantedFile(key), version_id)
+    async def _fetch_copy(self, key: str, copy: TargetCopy, version_id: str, stamp: int) -> None:
+        original = await self.source.read_version(FileToSync(key), version_id)
         # Clock skew between sites makes the order of near-simultaneous writes uncertain.
         margin = 0 if copy.is_ours else (TIME_MARGIN_MS + abs(self.guard.offset_ms)) << LOGICAL_BITS
         is_same = not original.version.deleted and original.version.etag == copy.etag
-        if version_id == NULL and _is_taken(original, stamp - margin) and not is_same:
+        if version_id == NULL and _is_superseded(original, stamp - margin) and not is_same:
             # Both sides have changed the file, so both contents are kept.
             written_at = datetime.fromtimestamp(wall_ms_of(stamp) / 1000, UTC)
             conflict_key = check_key(
                 f"{key}.from-mirror-{written_at:%Y%m%dT%H%M%S}.{written_at.microsecond // 1000:03}Z"
             )
-            original = await self.source.read_one(WantedFile(conflict_key), NULL)
-        if _is_taken(original, stamp):
+            original = await self.source.read_version(FileToSync(conflict_key), NULL)
+        if _is_superseded(original, stamp):
             return
         if copy.is_marker:
             marker = Upload(body=BufferedBody(b""), meta={DELETE_MARKER: ""}, is_plain=True)
-            await self._store(original, marker, stamp, "")
+            await self._import_version(original, marker, stamp, "")
             return
         target = self.uploader.target
         head = await target.head(key, copy.target_version)
-        if copy.etag and etag_in(head) != copy.etag:
+        if copy.etag and read_etag(head) != copy.etag:
             raise DeliveryFailed("The target copy changed while it was being read.")
         query = {"versionId": copy.target_version} if copy.target_version else {}
         tags = await self.uploader.read_tags(key, query)
         async with aclosing(read_copy(target, key, copy.target_version, head)) as pieces:
             upload = Upload(
-                body=StreamedBody(pieces, size_in(head)),
+                body=StreamedBody(pieces, read_size(head)),
                 content_type=decoded_headers(head).get("content-type", ""),
-                meta=_meta_in(head),
+                meta=_read_meta(head),
                 notes={TAGS: encode_tags(tags.items())} if tags else {},
                 key=b"" if ENCRYPTION in head.headers else None,
             )
-            etag = etag_in(head)
-            await self._store(original, upload, stamp, etag if _ETAG.fullmatch(etag) else None)
+            etag = read_etag(head)
+            await self._import_version(
+                original, upload, stamp, etag if _ETAG.fullmatch(etag) else None
+            )
 
-    async def _store(
-        self, original: Original, upload: Upload, stamp: int, etag: str | None
+    async def _import_version(
+        self, original: SourceVersion, upload: Upload, stamp: int, etag: str | None
     ) -> None:
-        assert original.found is not None
+        assert original.read_result is not None
         coordinator = self.source.coordinator
         bucket = self.source.bucket
         # Preserve any client write made since the read.
-        context = None if bucket.properties.conflicts == "latest" else original.found.record.context
+        context = (
+            None if bucket.properties.conflicts == "latest" else original.read_result.record.context
+        )
         key = record_key(original.key, original.id)
         with VersionImport(coordinator, bucket, key.encode(), STRICT) as target:
             draft = with_author(await target.receive(upload), MIRROR)
             etag = draft.etag if etag is None else etag
             await target.commit(replace(draft, stamp=stamp, etag=etag), context)
-        await self.source.announce(stamp)
+        await self.source.raise_watermark(stamp)
         if (
-            await self.source.read_one(WantedFile(original.key), original.id)
+            await self.source.read_version(FileToSync(original.key), original.id)
         ).version.stamp != stamp:
             raise DeliveryFailed("The source file changed while its copy was being fetched.")
 
 
-def _is_taken(original: Original, stamp: int) -> bool:
-    return original.known.stamp is not None and original.known.stamp >= stamp
+def _is_superseded(original: SourceVersion, stamp: int) -> bool:
+    return original.summary.stamp is not None and original.summary.stamp >= stamp
 
 
-def _meta_in(head: TargetResponse) -> dict[str, str]:
+def _read_meta(head: TargetResponse) -> dict[str, str]:
     """Return the headers of a copy in the form of `Version.meta`."""
     meta = {}
     prefix = META.decode()
     for name, value in decoded_headers(head).items():
         if name.startswith(prefix):
             meta[name.removeprefix(prefix)] = value
-        elif name.encode() in STORED:
+        elif name.encode() in STORED_HEADERS:
             meta[HTTP_HEADER_PREFIX + name] = value
     return meta

@@ -7,7 +7,7 @@ from typing import Literal, NamedTuple
 from dynamo.errors import DynamoError
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.backlog import SMALL_BYTES
-from dynamo.features.mirrors.rules.last_copies import Copy, Risk, Ruling
+from dynamo.features.mirrors.rules.last_copies import Risk, Ruling, TargetCopy
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
 
 Difference = Literal["missing", "different", "partial", "extra", "kept", "newer", "failed"]
@@ -29,7 +29,7 @@ class Mismatch(NamedTuple):
     """True if the mirror skips the file because of `risk`, until an operator decides."""
 
     risk: Risk = ""
-    at_risk: tuple[Copy, ...] = ()
+    copies_at_risk: tuple[TargetCopy, ...] = ()
     """Target versions unknown to the source, oldest first."""
 
     refused_bytes: int | None = None
@@ -53,12 +53,12 @@ def join_mismatches(first: Mismatch | None, second: Mismatch) -> Mismatch:
     return max(first, second, key=precedence)._replace(
         is_due=first.is_due or second.is_due,
         risk=max(first.risk, second.risk),
-        at_risk=first.at_risk + second.at_risk,
+        copies_at_risk=first.copies_at_risk + second.copies_at_risk,
     )
 
 
 def explain_ruling(
-    ruling: Ruling, risk: Risk, copy: Copy, difference: Difference = "different"
+    ruling: Ruling, risk: Risk, copy: TargetCopy, difference: Difference = "different"
 ) -> Mismatch:
     """Convert a decision of `OverwriteGuard` to a `Mismatch`."""
     difference = "newer" if risk == "lost" and difference != "extra" else difference
@@ -67,7 +67,7 @@ def explain_ruling(
         is_due=ruling == "go",
         is_held=ruling == "hold",
         risk=risk,
-        at_risk=(copy,) if risk else (),
+        copies_at_risk=(copy,) if risk else (),
     )
 
 

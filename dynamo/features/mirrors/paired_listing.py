@@ -12,8 +12,8 @@ from dynamo.features.mirrors.read_copies import modified_ms
 from dynamo.features.mirrors.replicator import Replicator
 from dynamo.features.mirrors.rules.last_copies import TIME_MARGIN_MS, OverwriteGuard
 from dynamo.features.mirrors.rules.version_plan import EXPIRY_MIN_MS
-from dynamo.features.mirrors.s3_client.listing import PAGE, Listed
-from dynamo.features.mirrors.source_bucket import VERSIONS_MAX, WantedFile
+from dynamo.features.mirrors.s3_client.listing import PAGE_SIZE, ListingEntry
+from dynamo.features.mirrors.source_bucket import VERSIONS_MAX, FileToSync
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.kernel.coordinator.requests import STRICT
@@ -23,30 +23,34 @@ from dynamo.kernel.model.names import check_key
 
 
 @attrs.define
-class ListedPair:
+class ListingPair:
     """The source and target listing entries for one key."""
 
-    here: list[FileVersion] = attrs.field(factory=list)
+    source_versions: list[FileVersion] = attrs.field(factory=list)
     """Source versions, newest first."""
 
-    there: list[Listed] = attrs.field(factory=list)
+    target_entries: list[ListingEntry] = attrs.field(factory=list)
 
-    def wanted(self, key: str, *, is_missed: bool = False) -> WantedFile:
-        version_ids = frozenset(entry.id or NULL for entry in self.there)
-        return WantedFile(key, target_versions=version_ids, is_missed=is_missed)
+    def make_file(self, key: str, *, is_missed: bool = False) -> FileToSync:
+        version_ids = frozenset(entry.id or NULL for entry in self.target_entries)
+        return FileToSync(key, target_versions=version_ids, is_missed=is_missed)
 
     def may_differ(self, guard: OverwriteGuard, now_ms: int) -> bool:
         """Return True if the listings suggest a difference that the audit must examine."""
-        versions = [version.version for version in self.here if not version.is_delete_marker]
-        current = versions[0] if versions and not self.here[0].is_delete_marker else None
+        versions = [
+            version.version for version in self.source_versions if not version.is_delete_marker
+        ]
+        current = versions[0] if versions and not self.source_versions[0].is_delete_marker else None
         latest_copy = max(
-            self.there, key=lambda entry: (entry.is_latest, entry.modified), default=None
+            self.target_entries, key=lambda entry: (entry.is_latest, entry.modified), default=None
         )
-        if self._lacks_versions(guard, now_ms):
+        if self._is_missing_versions(guard, now_ms):
             return True
         if latest_copy is None:
             return bool(versions)
-        if len(self.there) > len(self.here) and (guard.spots or guard.deletes == "all"):
+        if len(self.target_entries) > len(self.source_versions) and (
+            guard.spots or guard.deletes == "all"
+        ):
             return True
         if current is None:
             return not latest_copy.is_marker and (guard.deletes != "none" or bool(guard.spots))
@@ -61,35 +65,35 @@ class ListedPair:
         is_older = time_ms + TIME_MARGIN_MS < wall_ms_of(current.stamp)
         return is_older or (is_in_spot and latest_copy.etag != current.etag)
 
-    def _lacks_versions(self, guard: OverwriteGuard, now_ms: int) -> bool:
+    def _is_missing_versions(self, guard: OverwriteGuard, now_ms: int) -> bool:
         """Return True if the target lacks versions that its lifecycle rules cannot have expired."""
-        if self.there and not self.there[0].id:
+        if self.target_entries and not self.target_entries[0].id:
             return False
-        copy_times = (modified_ms(entry) - guard.offset_ms for entry in self.there)
+        copy_times = (modified_ms(entry) - guard.offset_ms for entry in self.target_entries)
         since_ms = min([*copy_times, now_ms - EXPIRY_MIN_MS])
         copied_versions = [
             version
-            for version in self.here
+            for version in self.source_versions
             if guard.deletes != "none" or not version.is_delete_marker
         ]
         return sum(wall_ms_of(version.stamp) >= since_ms for version in copied_versions) > len(
-            self.there
+            self.target_entries
         )
 
 
 class PairedPage(NamedTuple):
     """The files in one key range that exist on the source or the target."""
 
-    files: dict[str, ListedPair]
+    files: dict[str, ListingPair]
 
-    unnamable: list[str]
+    invalid_keys: list[str]
     """Target keys that are invalid on the source."""
 
     next: str | None
     """The key after which the next page starts, or None on the last page."""
 
 
-async def read_page(replicator: Replicator, after: str) -> PairedPage:
+async def read_paired_page(replicator: Replicator, after: str) -> PairedPage:
     capabilities = await replicator.find_capabilities()
     prefix = replicator.mirror.prefix
     with_versions = replicator.copies_versions(capabilities)
@@ -107,7 +111,7 @@ async def read_page(replicator: Replicator, after: str) -> PairedPage:
         prefix=prefix,
         delimiter="",
         start_after=(after, ""),
-        limit=PAGE,
+        limit=PAGE_SIZE,
         options=STRICT,
     )
     # Both listings are complete only up to the lower of their ends.
@@ -118,12 +122,12 @@ async def read_page(replicator: Replicator, after: str) -> PairedPage:
             target_keys[-2] if with_versions and len(target_keys) > 1 else target_keys[-1]
         )
     last_key = min(end_keys, default=None)
-    files: dict[str, ListedPair] = defaultdict(ListedPair)
+    files: dict[str, ListingPair] = defaultdict(ListingPair)
     for version in originals.versions:
-        files[version.key].here.append(version)
+        files[version.key].source_versions.append(version)
     for copy in copies:
         if copy.key > after and copy.key.startswith(prefix):
-            files[copy.key].there.append(copy)
+            files[copy.key].target_entries.append(copy)
     keys = sorted(key for key in files if last_key is None or key <= last_key)
     valid_files = {key: files[key] for key in keys if _is_valid_key(key)}
     return PairedPage(valid_files, [key for key in keys if key not in valid_files], last_key)

@@ -13,11 +13,11 @@ import attrs
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import key_kind
-from dynamo.features.mirrors.rules.last_copies import Copy
-from dynamo.features.mirrors.s3_client.labels import label_in, sender_in
-from dynamo.features.mirrors.s3_client.listing import Listed
-from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, etag_in
-from dynamo.features.mirrors.source_bucket import Original, SourceBucket
+from dynamo.features.mirrors.rules.last_copies import TargetCopy
+from dynamo.features.mirrors.s3_client.labels import read_label, read_sender
+from dynamo.features.mirrors.s3_client.listing import ListingEntry
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, read_etag
+from dynamo.features.mirrors.source_bucket import SourceBucket, SourceVersion
 from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
 from dynamo.kernel.model.formats.versions import NULL, is_id, stamp_of
 
@@ -27,19 +27,19 @@ PIECE_BYTES = 4 * 1024 * 1024
 _NULL_LABEL = re.compile(r"([0-9a-f]{1,16})-.*")
 
 
-def describe_head(head: TargetResponse, sender: str) -> Copy:
+def describe_head(head: TargetResponse, sender: str) -> TargetCopy:
     """Parse a HEAD response. `sender` is the id that this source bucket writes on its copies."""
-    copy = Copy(etag_in(head), 0, time_in(head, b"last-modified"), is_ours=False)
-    return _with_label(copy, (label_in(head), sender_in(head)), sender)
+    copy = TargetCopy(read_etag(head), 0, read_time_ms(head, b"last-modified"), is_ours=False)
+    return _with_label(copy, (read_label(head), read_sender(head)), sender)
 
 
-def describe_listed(entry: Listed, label: tuple[str, str], sender: str) -> Copy:
+def describe_entry(entry: ListingEntry, label: tuple[str, str], sender: str) -> TargetCopy:
     """Parse a target listing entry. `label` holds the copy's source version and bucket ids."""
-    copy = Copy(entry.etag, 0, modified_ms(entry), False, NULL, entry.id, entry.is_marker)
+    copy = TargetCopy(entry.etag, 0, modified_ms(entry), False, NULL, entry.id, entry.is_marker)
     return _with_label(copy, label, sender)
 
 
-def _with_label(copy: Copy, label: tuple[str, str], sender: str) -> Copy:
+def _with_label(copy: TargetCopy, label: tuple[str, str], sender: str) -> TargetCopy:
     source_id = label[0]
     is_ours = not sender or label[1] in ("", sender)
     if match := _NULL_LABEL.fullmatch(source_id):
@@ -49,7 +49,7 @@ def _with_label(copy: Copy, label: tuple[str, str], sender: str) -> Copy:
     return copy
 
 
-def time_in(response: TargetResponse, header: bytes) -> int:
+def read_time_ms(response: TargetResponse, header: bytes) -> int:
     """Parse an HTTP date header to Unix milliseconds, or return 0."""
     with suppress(ValueError, OverflowError):
         value = response.headers.get(header, b"").decode("latin-1")
@@ -57,14 +57,14 @@ def time_in(response: TargetResponse, header: bytes) -> int:
     return 0
 
 
-def modified_ms(entry: Listed) -> int:
+def modified_ms(entry: ListingEntry) -> int:
     """Return a listing entry's LastModified in Unix milliseconds, or 0."""
     with suppress(ValueError, OverflowError):
         return round(datetime.fromisoformat(entry.modified).timestamp() * 1000)
     return 0
 
 
-def size_in(head: TargetResponse) -> int:
+def read_size(head: TargetResponse) -> int:
     """Return a HEAD response's Content-Length. Raise `DeliveryFailed` if the file is missing."""
     content_length = head.headers.get(b"content-length", b"")
     if head.status != 200 or not content_length.isdigit():
@@ -77,12 +77,12 @@ async def read_copy(
 ) -> AsyncGenerator[bytes, None]:
     """Yield the content of the copy that `head` describes. Raise `DeliveryFailed` if it changes."""
     query = {"versionId": target_version} if target_version else {}
-    size = size_in(head)
+    size = read_size(head)
     for start in range(0, size, PIECE_BYTES):
         stop = min(start + PIECE_BYTES, size)
         headers = {b"range": b"bytes=%d-%d" % (start, stop - 1)} if size > PIECE_BYTES else {}
-        response = await target.ask("GET", key, query, headers=headers)
-        if len(response.body) != stop - start or etag_in(response) not in ("", etag_in(head)):
+        response = await target.request("GET", key, query, headers=headers)
+        if len(response.body) != stop - start or read_etag(response) not in ("", read_etag(head)):
             raise DeliveryFailed(
                 "The target copy changed while it was being read, or is truncated."
             )
@@ -90,7 +90,7 @@ async def read_copy(
 
 
 @attrs.define(eq=False)
-class ContentCheck:
+class ContentComparer:
     """Compares source and target content byte by byte."""
 
     source: SourceBucket
@@ -99,12 +99,12 @@ class ContentCheck:
     unread: int = 0
     """Number of versions skipped because they use SSE-C."""
 
-    async def explain(self, original: Original, target_version: str) -> str:
+    async def find_difference(self, original: SourceVersion, target_version: str) -> str:
         """Describe how the target's content differs from the source's, or return ""."""
         if key_kind(original.version) == "customer":
             self.unread += 1
             return ""
-        loaded_original = await self.source.load(original)
+        loaded_original = await self.source.load_version(original)
         if (
             loaded_original.version.deleted
             or loaded_original.version.place != original.version.place
@@ -112,7 +112,7 @@ class ContentCheck:
             raise DeliveryFailed("The file changed during the comparison.")
         head = await self.target.head(original.key, target_version)
         size = loaded_original.version.size
-        if size_in(head) != size:
+        if read_size(head) != size:
             return "The size differs."
         async with (
             aclosing(self.source.stream(loaded_original, 0, size)) as source_pieces,

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from dynamo.errors import DynamoError, NotReady
 from dynamo.features.access.permissions import RequestAccess, describe_attributes
 from dynamo.features.access.rules.operation import ObjectPermissions
-from dynamo.features.bucket_settings.quotas import BucketFull, excess
+from dynamo.features.bucket_settings.quotas import BucketFull, excess_bytes
 from dynamo.features.encryption.service import CLUSTER_KEY, Encryption, default_key, require_allowed
 from dynamo.features.mirrors.rules.configuration import mirrors_of
 from dynamo.features.mirrors.rules.offer_checks import bad_offer, check_offer, list_actions
@@ -20,19 +20,19 @@ from dynamo.features.mirrors.rules.offers import (
     Offer,
     Offers,
     Reply,
-    attributes_for,
-    describe_held,
-    judge,
+    choose_stamp,
+    describe_local_version,
+    judge_offer,
+    make_attributes,
     needs_confirmation,
-    stamp_for,
 )
 from dynamo.features.object_lock.rules import (
-    can_change,
+    can_change_retention,
     default_retention,
+    lock_reason,
     retention_of,
-    why_locked,
 )
-from dynamo.features.s3.multipart.import_parts import ImportParts
+from dynamo.features.s3.multipart.import_parts import ImportUploads
 from dynamo.features.s3.multipart.stored_parts import (
     remove_upload,
 )
@@ -52,13 +52,13 @@ from dynamo.kernel.model.formats.metadata import AUTHOR_META, KEY_META
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, can_lock, record_key
 from dynamo.kernel.model.record import Version
 from dynamo.runtime.byte_source import ByteSource
-from dynamo.runtime.outcomes import results_in_batches
+from dynamo.runtime.outcomes import gather_in_batches
 
 _Content = ByteSource | list[Version]
 """The bytes of a version, or the uploaded parts that hold them."""
 
 
-def site_of(coordinator: Coordinator, bucket: Bucket) -> str:
+def make_site_id(coordinator: Coordinator, bucket: Bucket) -> str:
     """Return a globally unique id for this generation of a bucket."""
     return _digest(f"{coordinator.view.layout.birth} {bucket.created_ms}", bucket.bucket_id.hex())
 
@@ -67,7 +67,7 @@ def make_handshake(coordinator: Coordinator, bucket: Bucket, *, is_owner: bool) 
     """Return the bucket's capabilities for the replication handshake."""
     properties = bucket.properties
     return Greeting(
-        site=site_of(coordinator, bucket),
+        site=make_site_id(coordinator, bucket),
         keeps_latest=properties.conflicts == "latest",
         is_owner=is_owner,
         has_versions=bool(versioning_of(properties)),
@@ -90,18 +90,20 @@ class OfferReceiver:
     bucket: Bucket
     request: Offers
     access: RequestAccess
-    deleting: Callable[[str, str, str], Deletion]
+    track_deletion: Callable[[str, str, str], Deletion]
 
-    async def take_all(self) -> list[Reply]:
+    async def apply_offers(self) -> list[Reply]:
         if self.bucket.properties.conflicts != "latest":
             raise bad_offer(
                 "The target bucket keeps siblings, so it does not support native replication."
             )
-        replies = await results_in_batches(self._reply(offer) for offer in self.request.offers)
-        await self.coordinator.closing.require_open(self.bucket)
+        replies = await gather_in_batches(
+            self._handle_offer(offer) for offer in self.request.offers
+        )
+        await self.coordinator.closer.require_open(self.bucket)
         return replies
 
-    async def _reply(self, offer: Offer) -> Reply:
+    async def _handle_offer(self, offer: Offer) -> Reply:
         # Prevent tombstone purging between the read and the write.
         in_flight = self.coordinator.replicas.in_flight
         epoch = in_flight.enter()
@@ -116,24 +118,24 @@ class OfferReceiver:
                 offer = replace(
                     offer, notes=tuple(note for note in offer.notes if note.name not in LOCKS)
                 )
-            reply = await self._take(offer)
+            reply = await self._apply_offer(offer)
             if offer.content_id and reply.verdict != "wants" and not self.request.is_trial:
-                await self._end_uploads(offer)
+                await self._abort_uploads(offer)
             return reply
         except DynamoError as error:
             return Reply("refused", reason=str(error))
         finally:
             in_flight.leave(epoch)
 
-    async def _take(self, offer: Offer) -> Reply:
+    async def _apply_offer(self, offer: Offer) -> Reply:
         read_result = await self.coordinator.get(
             self.bucket.name, offer.key, options=STRICT, version_id=offer.version_id
         )
         local = next(iter(read_result.record.newest().versions), None)
         site = self.request.site
         self._authorize(offer, list_actions(offer), local)
-        step = judge(local, offer, site)
-        reply = Reply("has") if local is None else describe_held(local, offer, site)
+        step = judge_offer(local, offer, site)
+        reply = Reply("has") if local is None else describe_local_version(local, offer, site)
         reply = replace(reply, has_mirrors=_has_mirrors(self.bucket))
         if step == "nothing" or (offer.is_deleted and local is None and not offer.stamp):
             return reply
@@ -155,16 +157,16 @@ class OfferReceiver:
             assert local is not None
             await self._merge_attributes(local, offer, read_result)
         elif offer.content_id:
-            upload_id, missing_parts = await self._find_upload(offer)
+            upload_id, missing_parts = await self._resume_upload(offer)
             if missing_parts:
                 return replace(reply, verdict="wants", upload_id=upload_id, lacking=missing_parts)
-            await self._replace(local, offer, await self._read_pieces(offer, upload_id))
+            await self._replace_version(local, offer, await self._read_pieces(offer, upload_id))
         elif offer.is_deleted or DELETE_MARKER in offer.meta:
             purged_id = offer.version_id if offer.is_deleted and offer.version_id != NULL else ""
-            with self.deleting(self.bucket.name, offer.key, purged_id):
-                await self._replace(local, offer, BufferedBody(offer.body or b""))
+            with self.track_deletion(self.bucket.name, offer.key, purged_id):
+                await self._replace_version(local, offer, BufferedBody(offer.body or b""))
         elif offer.body is not None:
-            await self._replace(local, offer, BufferedBody(offer.body))
+            await self._replace_version(local, offer, BufferedBody(offer.body))
         else:
             return replace(reply, verdict="wants")
         return replace(reply, verdict="stored")
@@ -182,32 +184,32 @@ class OfferReceiver:
         if is_kept:
             old_retention = retention_of(local)
             new_retention = retention_of(local.change(b"", offer.notes))
-            if not can_change(old_retention, new_retention, now_ms, bypass=False):
+            if not can_change_retention(old_retention, new_retention, now_ms, bypass=False):
                 raise bad_offer("The retention of the copy cannot be shortened.")
-        elif reason := why_locked(local, now_ms, bypass=False):
+        elif reason := lock_reason(local, now_ms, bypass=False):
             raise bad_offer(f"The target copy cannot be replaced. {reason}")
 
     async def _merge_attributes(
         self, local: Version, offer: Offer, read_result: ReadResult
     ) -> None:
-        notes = attributes_for(offer, self.request.site, local.stamp, self._now())
+        notes = make_attributes(offer, self.request.site, local.stamp, self._next_stamp())
         has_copies = local.chunks and not local.coded
         body = (
-            self.coordinator.contents.stored(read_result, local)
+            self.coordinator.contents.stored_body(read_result, local)
             if has_copies
             else BufferedBody(b"")
         )
-        await self._write(offer, body, lambda draft: local.change(draft.write, notes))
+        await self._write_version(offer, body, lambda draft: local.change(draft.write, notes))
 
-    async def _replace(self, local: Version | None, offer: Offer, body: _Content) -> None:
-        stamp = stamp_for(local, offer)
+    async def _replace_version(self, local: Version | None, offer: Offer, body: _Content) -> None:
+        stamp = choose_stamp(local, offer)
         meta = dict(offer.meta)
         meta.pop(RESTORED, None)  # The content is stored again, so it counts towards the quota.
         sender = decode_author(self.access.author()) or Author(MIRROR)
         meta[AUTHOR_META] = encode_author(
             MIRROR, sender.key, sender.name
         )  # Ignore the claimed author.
-        notes = attributes_for(offer, self.request.site, stamp, self._now())
+        notes = make_attributes(offer, self.request.site, stamp, self._next_stamp())
         if not offer.is_deleted:
             await self._require_quota(offer)
             notes = join_documents(self._default_lock(offer), notes)
@@ -219,7 +221,7 @@ class OfferReceiver:
         def finish(draft: Version) -> Version:
             if offer.is_deleted and local is not None and stamp == local.stamp:
                 # A removal takes effect only if it carries the version's object locks.
-                draft = local.removal(draft.write, self._now())
+                draft = local.removal(draft.write, self._next_stamp())
             return replace(
                 draft,
                 stamp=stamp,
@@ -230,15 +232,15 @@ class OfferReceiver:
                 notes=join_documents(draft.notes, notes),
             )
 
-        await self._write(offer, body, finish)
+        await self._write_version(offer, body, finish)
 
-    async def _write(
+    async def _write_version(
         self, offer: Offer, body: _Content, finish: Callable[[Version], Version]
     ) -> None:
         key = record_key(offer.key, offer.version_id).encode()
         with VersionImport(self.coordinator, self.bucket, key, STRICT) as target:
             if isinstance(body, list):
-                draft = await self._parts_of(offer).join(target, body, offer.part_list)
+                draft = await self._open_uploads(offer).join_parts(target, body, offer.part_list)
             else:
                 draft = await target.receive(Upload(body=body, is_plain=True))
             await target.commit(finish(draft))
@@ -249,7 +251,7 @@ class OfferReceiver:
         if (
             limit is not None
             and added_bytes
-            and await excess(self.coordinator.totals, self.bucket, added_bytes) > 0
+            and await excess_bytes(self.coordinator.totals, self.bucket, added_bytes) > 0
         ):
             raise BucketFull(self.bucket.name, limit)
 
@@ -259,27 +261,31 @@ class OfferReceiver:
         has_retention = any(note.name == RETENTION for note in offer.notes)
         if default is None or has_retention or DELETE_MARKER in offer.meta:
             return ()
-        return (Document(RETENTION, 0, default.begin(self.coordinator.wall_ms()).encode()),)
+        return (
+            Document(RETENTION, 0, default.retention_from(self.coordinator.wall_ms()).encode()),
+        )
 
-    def _parts_of(self, offer: Offer) -> ImportParts:
-        return ImportParts(self.coordinator, self.bucket, offer.key, STRICT)
+    def _open_uploads(self, offer: Offer) -> ImportUploads:
+        return ImportUploads(self.coordinator, self.bucket, offer.key, STRICT)
 
-    async def _end_uploads(self, offer: Offer, sparing: str = "") -> None:
-        """Abort the sender's multipart uploads of this version, except ids ending in `sparing`."""
+    async def _abort_uploads(self, offer: Offer, keep_suffix: str = "") -> None:
+        """Abort the sender's multipart uploads of this version, except ids ending in `keep_suffix`."""
         sender_digest = _digest(self.request.site, offer.version_id)
-        for upload_id in await self._parts_of(offer).list_uploads():
-            if sender_digest in upload_id and not (sparing and upload_id.endswith(sparing)):
+        for upload_id in await self._open_uploads(offer).list_uploads():
+            if sender_digest in upload_id and not (keep_suffix and upload_id.endswith(keep_suffix)):
                 await remove_upload(self.coordinator, self.bucket.name, offer.key, upload_id)
 
-    async def _find_upload(self, offer: Offer) -> tuple[str, tuple[int, ...]]:
+    async def _resume_upload(self, offer: Offer) -> tuple[str, tuple[int, ...]]:
         """Start or resume the offer's multipart upload. Return its id and missing part numbers."""
         upload_name = _digest(self.request.site, offer.version_id) + _digest(offer.content_id)
-        await self._end_uploads(offer, sparing=upload_name)
-        upload_id, stored_parts = await self._parts_of(offer).resume(upload_name, checks_quota=True)
+        await self._abort_uploads(offer, keep_suffix=upload_name)
+        upload_id, stored_parts = await self._open_uploads(offer).resume(
+            upload_name, checks_quota=True
+        )
         return upload_id, tuple(sorted({*range(1, offer.pieces + 1)} - {*stored_parts}))
 
     async def _read_pieces(self, offer: Offer, upload_id: str) -> list[Version]:
-        pieces = await self._parts_of(offer).read(upload_id, offer.pieces)
+        pieces = await self._open_uploads(offer).read_parts(upload_id, offer.pieces)
         if sum(piece.size for piece in pieces) != offer.size:
             await remove_upload(self.coordinator, self.bucket.name, offer.key, upload_id)
             raise NotReady(
@@ -287,7 +293,7 @@ class OfferReceiver:
             )
         return pieces
 
-    def _now(self) -> int:
+    def _next_stamp(self) -> int:
         return self.coordinator.replicas.stamp()
 
 

@@ -20,30 +20,30 @@ from dynamo.text.keys import StoreKey
 _TOKEN_SEPARATOR = "\0"
 """Separates a temporary key's secret from its session token. Both are encrypted together."""
 
-_remote = msgspec.msgpack.Decoder(Remote)
+_remote_decoder = msgspec.msgpack.Decoder(Remote)
 
 
 def read_remotes(table: BucketTable) -> dict[str, Remote]:
     entries = [state for name, state in table.states.items() if name.startswith(REMOTE_PREFIX)]
     return {
-        entry.name.removeprefix(REMOTE_PREFIX): _remote.decode(entry.properties.entry)
+        entry.name.removeprefix(REMOTE_PREFIX): _remote_decoder.decode(entry.properties.entry)
         for entry in sorted(entries, key=lambda entry: entry.name)
         if entry.exists
     }
 
 
 @attrs.define(eq=False)
-class Remotes:
+class RemoteRegistry:
     buckets: BucketCoordinator
     sealing: SealingKeys
-    _all: tuple[str, dict[str, Remote]] = ("", {})
+    _cache: tuple[str, dict[str, Remote]] = ("", {})
     """Cache of the remotes, with the bucket table digest for which it is valid."""
 
     def all(self) -> dict[str, Remote]:
         table = self.buckets.table
-        if self._all[0] != table.digest():
-            self._all = table.digest(), read_remotes(table)
-        return self._all[1]
+        if self._cache[0] != table.digest():
+            self._cache = table.digest(), read_remotes(table)
+        return self._cache[1]
 
     async def with_secret(self, remote: Remote, secret: str, session_token: str = "") -> Remote:
         """Return the remote with its secret encrypted and bound to its URL."""
@@ -55,7 +55,7 @@ class Remotes:
         sealed_secret = await self.sealing.seal(remote.url, secret)
         return msgspec.structs.replace(remote, secret=sealed_secret)
 
-    def secret_of(self, remote: Remote) -> StoreKey:
+    def decrypt_key(self, remote: Remote) -> StoreKey:
         """Return a remote's credentials. Raise `NotReady` if this node cannot decrypt them."""
         if not remote.secret:
             return StoreKey(remote.key_id, "")
@@ -68,7 +68,7 @@ class Remotes:
         """Add a remote, or replace the one with this name. Raises `QuorumNotMet`."""
         self.buckets.require_version(HOSTS_AND_FEEDS, "Mirrors need release 0.3")
         properties = BucketProperties(entry=msgspec.msgpack.encode(remote))
-        await self.buckets.make(REMOTE_PREFIX + name, properties, change=True)
+        await self.buckets.create_or_update(REMOTE_PREFIX + name, properties, change=True)
 
     async def remove(self, name: str) -> None:
         """Delete a remote if it exists. Raises `QuorumNotMet`."""

@@ -10,8 +10,8 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
-from dynamo.errors import NoSuchBucket, Refused
-from dynamo.features.deliveries.rules.names import name_target
+from dynamo.errors import NoSuchBucket, OperationRefused
+from dynamo.features.deliveries.rules.names import make_target_name
 from dynamo.features.mirrors.rules.configuration import (
     Remote,
     bad_mirror,
@@ -20,9 +20,9 @@ from dynamo.features.mirrors.rules.configuration import (
 )
 from dynamo.features.mirrors.service import Mirrors
 from dynamo.http.certificates import read_authorities
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, Returned, about, describe
+from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.names import check_bucket, check_prefix
 from dynamo.rest.json_body import read_json
@@ -36,9 +36,11 @@ BODY_BYTES_MAX = 32 * 1024
 RATE_MIN = 10_000
 """Lowest bandwidth limit, in bytes per second. Slower requests would time out."""
 
-REMOTE_FAILED = Refused("remote_failed", "The remote store is unreachable or rejected the request.")
+REMOTE_FAILED = OperationRefused(
+    "remote_failed", "The remote store is unreachable or rejected the request."
+)
 
-_NAME: Named = {"name": about(str, "The name of a remote.")}
+_NAME_PARAMETER: ParameterTypes = {"name": documented(str, "The name of a remote.")}
 T = TypeVar("T")
 
 
@@ -96,36 +98,41 @@ class RemotesApi:
     app = ApiRoutes()
 
     @app.route("/v1/remotes", methods=["GET"])
-    @describe("Mirrors", answers={200: _Remotes})
-    def list_remotes(self, request: Request) -> Answer:
+    @describe("Mirrors", responses={200: _Remotes})
+    def list_remotes(self, request: Request) -> HttpResponse:
         """List the remotes that mirrors can replicate to."""
         read_query(request, NO_PARAMETERS)
         remotes = self.mirrors.remotes.all()
-        return json_answer(_Remotes([_describe(*named_remote) for named_remote in remotes.items()]))
+        return json_response(
+            _Remotes([_describe_remote(*named_remote) for named_remote in remotes.items()])
+        )
 
     @app.route("/v1/remotes/<name>", methods=["PUT"])
     @describe(
         "Mirrors",
-        path=_NAME,
+        path=_NAME_PARAMETER,
         body=_NewRemote,
-        answers={200: RemoteJson},
+        responses={200: RemoteJson},
         errors=(NoSuchBucket, REMOTE_FAILED),
     )
-    async def put_remote(self, request: Request, name: str) -> Answer:
+    async def put_remote(self, request: Request, name: str) -> HttpResponse:
         """Create or update a remote."""
         params = await read_json(request, _NewRemote, BODY_BYTES_MAX)
-        return await self._store(check_remote_name(name), params)
+        return await self._store_remote(check_remote_name(name), params)
 
     @app.route("/v1/remotes", methods=["POST"])
     @describe(
-        "Mirrors", body=_NewRemote, answers={200: RemoteJson}, errors=(NoSuchBucket, REMOTE_FAILED)
+        "Mirrors",
+        body=_NewRemote,
+        responses={200: RemoteJson},
+        errors=(NoSuchBucket, REMOTE_FAILED),
     )
-    async def post_remote(self, request: Request) -> Answer:
+    async def post_remote(self, request: Request) -> HttpResponse:
         """Create a remote with a name derived from `url` and `only_for`."""
         params = await read_json(request, _NewRemote, BODY_BYTES_MAX)
-        return await self._store(name_target(params.url, params.only_for or ""), params)
+        return await self._store_remote(make_target_name(params.url, params.only_for or ""), params)
 
-    async def _store(self, name: str, params: _NewRemote) -> Answer:
+    async def _store_remote(self, name: str, params: _NewRemote) -> HttpResponse:
         mirrors = self.mirrors
         existing_remote = mirrors.remotes.all().get(name)
         remote = await self._make_remote(params, existing_remote)
@@ -136,15 +143,19 @@ class RemotesApi:
             route = name, check_target_bucket(target_bucket), check_prefix(params.prefix)
             await mirrors.probe_route(source, route, remote)
         await mirrors.remotes.store(name, remote)
-        return json_answer(_describe(name, remote))
+        return json_response(_describe_remote(name, remote))
 
     @app.route("/v1/remotes/<name>", methods=["DELETE"])
-    @describe("Mirrors", path=_NAME, answers={204: Returned(text="The remote was removed.")})
-    async def delete_remote(self, request: Request, name: str) -> Answer:
+    @describe(
+        "Mirrors",
+        path=_NAME_PARAMETER,
+        responses={204: ResponseSpec(description="The remote was removed.")},
+    )
+    async def delete_remote(self, request: Request, name: str) -> HttpResponse:
         """Delete a remote and its credentials. Its mirrors stop, and replicated files are kept."""
         read_query(request, NO_PARAMETERS)
         await self.mirrors.remotes.remove(check_remote_name(name))
-        return Answer(204, [])
+        return HttpResponse(204, [])
 
     async def _make_remote(self, params: _NewRemote, existing_remote: Remote | None) -> Remote:
         """Validate the request, and return a new remote or an updated copy of `existing_remote`."""
@@ -167,9 +178,9 @@ class RemotesApi:
         remote = replace(
             old_remote,
             url=url.origin,
-            region=_named(params.region, old_remote.region),
-            ca=_named(ca, old_remote.ca),
-            bytes_per_s=_named(params.bytes_per_second, old_remote.bytes_per_s) or 0,
+            region=_value_or(params.region, old_remote.region),
+            ca=_value_or(ca, old_remote.ca),
+            bytes_per_s=_value_or(params.bytes_per_second, old_remote.bytes_per_s) or 0,
         )
         if not re.fullmatch(r"[\w-]{1,64}", remote.region, re.ASCII):
             raise bad_mirror(
@@ -179,7 +190,7 @@ class RemotesApi:
             if old_remote.key_id and old_remote.url != remote.url:
                 raise bad_mirror("The stored key is not reused for a new URL. Give the key again.")
             return remote
-        key_id = _named(params.key_id, "")
+        key_id = _value_or(params.key_id, "")
         _check_key(StoreKey(key_id, params.secret, params.session_token))
         remote = replace(remote, key_id=key_id, secret=b"")
         return await self.mirrors.remotes.with_secret(remote, params.secret, params.session_token)
@@ -195,11 +206,11 @@ def _check_key(key: StoreKey) -> None:
         raise bad_mirror("secret or session_token contains an invalid character. Copy it again.")
 
 
-def _named(value: T | UnsetType, default: T) -> T:
+def _value_or(value: T | UnsetType, default: T) -> T:
     return default if value is UNSET else value
 
 
-def _describe(name: str, remote: Remote) -> RemoteJson:
+def _describe_remote(name: str, remote: Remote) -> RemoteJson:
     return RemoteJson(
         name=name,
         url=remote.url,

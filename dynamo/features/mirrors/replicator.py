@@ -11,10 +11,10 @@ import msgspec
 from dynamo.errors import NotReady
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import Encryption, default_key
-from dynamo.features.mirrors.fetch import Fetcher
+from dynamo.features.mirrors.fetch import CopyFetcher
 from dynamo.features.mirrors.mismatches import Mismatch
-from dynamo.features.mirrors.read_copies import ContentCheck, time_in
-from dynamo.features.mirrors.receive_from_cluster import site_of
+from dynamo.features.mirrors.read_copies import ContentComparer, read_time_ms
+from dynamo.features.mirrors.receive_from_cluster import make_site_id
 from dynamo.features.mirrors.rules.audit_findings import AuditFindings
 from dynamo.features.mirrors.rules.configuration import (
     MirrorRule,
@@ -22,16 +22,20 @@ from dynamo.features.mirrors.rules.configuration import (
     mirrors_of,
     record_target_id,
 )
-from dynamo.features.mirrors.rules.last_copies import Copy, OverwriteGuard
+from dynamo.features.mirrors.rules.last_copies import OverwriteGuard, TargetCopy
 from dynamo.features.mirrors.rules.offers import RESOURCE, Greeting
-from dynamo.features.mirrors.s3_client.bucket_setup import greet, make_bucket, offers_versions
+from dynamo.features.mirrors.s3_client.bucket_setup import (
+    ensure_versioning,
+    make_bucket,
+    send_handshake,
+)
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
-from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, xml_in
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, read_xml
 from dynamo.features.mirrors.s3_client.uploader import Uploader
-from dynamo.features.mirrors.source_bucket import SourceBucket, SyncTask, WantedFile
-from dynamo.features.mirrors.stored_state import StoredState
+from dynamo.features.mirrors.source_bucket import FileToSync, SourceBucket, SyncTask
+from dynamo.features.mirrors.stored_state import MirrorStateStore
 from dynamo.features.mirrors.sync_to_cluster import ClusterSync, HandshakeOutdated
-from dynamo.features.mirrors.sync_to_s3 import LABELS_MAX, Labels, S3Sync
+from dynamo.features.mirrors.sync_to_s3 import LABELS_MAX, LabelCache, S3Sync
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
@@ -46,10 +50,10 @@ RECHECK_S = 30.0
 SENDER_CHARS = 6
 """Number of characters of the source bucket's id that are stored in each copy's metadata."""
 
-OTHER_STORE = "s3"
+PLAIN_S3_SITE = "s3"
 """Placeholder for the unique bucket id of a plain S3 target, which does not report one."""
 
-_greeting = msgspec.json.Decoder(Greeting)
+_greeting_decoder = msgspec.json.Decoder(Greeting)
 
 
 @attrs.frozen(kw_only=True)
@@ -72,18 +76,21 @@ async def _probe_target(target: RemoteBucket, source: Bucket) -> Capabilities | 
 
     Raise `DeliveryFailed` if it is unusable.
     """
-    response = await greet(target, RESOURCE)
+    response = await send_handshake(target, RESOURCE)
     if response is None:
         return None
     local_ms = target.wall_ms()
-    now_ms = time_in(response, b"date") or local_ms
+    now_ms = read_time_ms(response, b"date") or local_ms
     try:
-        greeting = _greeting.decode(response.body)
+        greeting = _greeting_decoder.decode(response.body)
     except (msgspec.MsgspecError, ValueError):
-        xml_in(response)
-        has_versions = await offers_versions(target, source)
+        read_xml(response)
+        has_versions = await ensure_versioning(target, source)
         return Capabilities(
-            site=OTHER_STORE, has_versions=has_versions, now_ms=now_ms, offset_ms=now_ms - local_ms
+            site=PLAIN_S3_SITE,
+            has_versions=has_versions,
+            now_ms=now_ms,
+            offset_ms=now_ms - local_ms,
         )
     wants_versions = bool(versioning_of(source.properties))
     can_merge = greeting.keeps_latest and greeting.is_owner
@@ -91,7 +98,7 @@ async def _probe_target(target: RemoteBucket, source: Bucket) -> Capabilities | 
         raise DeliveryFailed(_explain_refusal(greeting, target.name), is_down=True)
     has_versions = greeting.has_versions
     if wants_versions and not has_versions and can_merge:
-        has_versions = await offers_versions(target, source)
+        has_versions = await ensure_versioning(target, source)
     # The native protocol would bypass versioning or encryption that only the target has enabled.
     has_extra_features = has_versions > wants_versions or greeting.encrypts > (
         default_key(source) is not None
@@ -118,7 +125,7 @@ def _explain_refusal(greeting: Greeting, bucket_name: str) -> str:
     )
 
 
-async def prepare(
+async def prepare_target(
     coordinator: Coordinator, source: Bucket, remote: str, target: RemoteBucket
 ) -> Capabilities:
     """Return the target bucket's capabilities, creating the bucket if necessary.
@@ -154,7 +161,7 @@ class Replicator:
     bucket: Bucket
     mirror: MirrorRule
     target: RemoteBucket
-    stored: StoredState
+    state_store: MirrorStateStore
     encryption: Encryption
 
     keep_s: float
@@ -163,7 +170,7 @@ class Replicator:
     _uploader: Uploader = attrs.field(
         default=attrs.Factory(lambda self: Uploader(self.target), takes_self=True)
     )
-    _labels: Labels = attrs.field(factory=lambda: Labels(LABELS_MAX))
+    _labels: LabelCache = attrs.field(factory=lambda: LabelCache(LABELS_MAX))
     _capabilities: Capabilities | None = None
     _recheck_at: float = 0.0
     _probe_lock: Lock = attrs.field(factory=Lock)
@@ -198,31 +205,31 @@ class Replicator:
             is_stopped=findings.is_stopped,
         )
 
-    async def copy(
+    async def sync_files(
         self,
-        files: Sequence[WantedFile],
+        files: Sequence[FileToSync],
         task: SyncTask,
         guard: OverwriteGuard,
-        comparer: ContentCheck | None = None,
+        comparer: ContentComparer | None = None,
         on_uploaded: Callable[[str], Awaitable[None]] | None = None,
     ) -> dict[str, Mismatch]:
         """Replicate or compare files, depending on `task`. Return the mismatches by key."""
         try:
-            return await self._copy(files, task, guard, comparer, on_uploaded)
+            return await self._sync_files(files, task, guard, comparer, on_uploaded)
         except HandshakeOutdated:
-            return await self._copy(files, task, guard, comparer, on_uploaded)
+            return await self._sync_files(files, task, guard, comparer, on_uploaded)
 
-    async def _copy(
+    async def _sync_files(
         self,
-        files: Sequence[WantedFile],
+        files: Sequence[FileToSync],
         task: SyncTask,
         guard: OverwriteGuard,
-        comparer: ContentCheck | None,
+        comparer: ContentComparer | None,
         on_uploaded: Callable[[str], Awaitable[None]] | None,
     ) -> dict[str, Mismatch]:
         capabilities = await self.find_capabilities()
         rules = mirrors_of(self.bucket.properties)
-        by_rule: dict[MirrorRule, list[WantedFile]] = {}
+        by_rule: dict[MirrorRule, list[FileToSync]] = {}
         for file in files:
             by_rule.setdefault(choose_rule(self.mirror, rules, file.key), []).append(file)
         mismatches: dict[str, Mismatch] = {}
@@ -242,7 +249,7 @@ class Replicator:
                 arguments = source, self._uploader, self._labels, self.copies_versions(capabilities)
                 sync = S3Sync(*arguments, rule_guard, task, comparer, on_uploaded)
             else:
-                site = site_of(self.coordinator, self.bucket)
+                site = make_site_id(self.coordinator, self.bucket)
                 sync = ClusterSync(
                     source,
                     self.target,
@@ -254,24 +261,26 @@ class Replicator:
                     comparer,
                 )
             try:
-                mismatches |= await sync.copy(rule_files)
+                mismatches |= await sync.sync_files(rule_files)
             except DeliveryFailed:
                 self._recheck_at = 0.0
                 raise
         return mismatches
 
-    async def fetch(self, key: str, copies: Sequence[Copy], guard: OverwriteGuard) -> None:
+    async def fetch_copies(
+        self, key: str, copies: Sequence[TargetCopy], guard: OverwriteGuard
+    ) -> None:
         """Import versions of a file from the target. Raise `DynamoError` if any fails."""
-        fetcher = Fetcher(self._open_source(guard, sends=True), self._uploader, guard)
-        await fetcher.fetch(key, copies)
+        fetcher = CopyFetcher(self._open_source(guard, sends=True), self._uploader, guard)
+        await fetcher.fetch_copies(key, copies)
 
     def _open_source(self, guard: OverwriteGuard, *, sends: bool) -> SourceBucket:
-        site = site_of(self.coordinator, self.bucket)
+        site = make_site_id(self.coordinator, self.bucket)
         has_caught_up = guard.caught_up_ms >= guard.deletes_since_ms
         return SourceBucket(
             self.coordinator,
             self.bucket,
-            stored=self.stored if sends else None,
+            state_store=self.state_store if sends else None,
             # Release 0.3 does not recognize labels that include a sender.
             sender=site[:SENDER_CHARS] if guard.foreign_after_ms is not None else "",
             reported_after_ms=guard.caught_up_ms if has_caught_up else None,
@@ -295,7 +304,7 @@ class Replicator:
             )
             self.mirror = next(matching_rules, self.mirror)
             try:
-                self._capabilities = await prepare(
+                self._capabilities = await prepare_target(
                     self.coordinator, bucket, self.mirror.remote, self.target
                 )
             except StoreRefused as error:

@@ -40,10 +40,10 @@ from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import (
     child_text,
     element,
-    parse,
-    xml_answer,
+    parse_xml,
+    xml_response,
 )
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.names import check_prefix
@@ -53,28 +53,28 @@ _BYTES_MAX = 128 * 1024
 _ID_CHARS_MAX = 255
 _ARN = re.compile(r"arn:[\w-]+:s3:[\w-]*:([^:]*):([^:]+)")
 
-_OWNER = "PutBucketVersioning"
+_OWNER_ACTION = "PutBucketVersioning"
 """An owner-only action. Native replication requires it because it can rewrite version history."""
 
-_offers = msgspec.msgpack.Decoder(Offers)
+_offers_decoder = msgspec.msgpack.Decoder(Offers)
 
 operations = Operations()
 
 
 @operations.route("GET /bucket?replication", "GetReplicationConfiguration")
-async def get(store: S3Store, call: S3Call) -> Answer:
+async def get(store: S3Store, call: S3Call) -> HttpResponse:
     """Return a bucket's mirrors as S3 replication rules."""
     if not read_configuration(call, REPLICATION):
         raise S3Error(404, "ReplicationConfigurationNotFoundError", "The bucket has no mirror.")
     mirrors = mirrors_of(call.known_bucket.properties)
-    return xml_answer(_ROOT, [element("Role", mirrors[0].role), *map(_rule_element, mirrors)])
+    return xml_response(_ROOT, [element("Role", mirrors[0].role), *map(_rule_element, mirrors)])
 
 
 @operations.route("PUT /bucket?replication", "PutReplicationConfiguration")
-async def put(store: S3Store, call: S3Call) -> Answer:
+async def put(store: S3Store, call: S3Call) -> HttpResponse:
     """Replace a bucket's mirrors with one mirror per replication rule."""
     call.access.require("configure", call.bucket)
-    root = parse(await read_document(store, call, _BYTES_MAX), _ROOT, call)
+    root = parse_xml(await read_document(store, call, _BYTES_MAX), _ROOT, call)
     remotes = read_remotes(store.coordinator.buckets.table)
     role = child_text(root, "Role") or ""
     mirrors = [_read_rule(rule, role, call.known_bucket, remotes) for rule in root.findall("Rule")]
@@ -87,14 +87,14 @@ async def put(store: S3Store, call: S3Call) -> Answer:
     await change_configuration(
         store, call, lambda properties: replace_mirrors(properties, mirrors, now_ms)
     )
-    return Answer(200, [])
+    return HttpResponse(200, [])
 
 
 @operations.route("DELETE /bucket?replication", "PutReplicationConfiguration")
-async def delete(store: S3Store, call: S3Call) -> Answer:
+async def delete(store: S3Store, call: S3Call) -> HttpResponse:
     """Remove all mirrors of a bucket. Files on the targets are kept."""
     await change_configuration(store, call, {REPLICATION: ""})
-    return Answer(204, [])
+    return HttpResponse(204, [])
 
 
 def _read_rule(
@@ -103,8 +103,8 @@ def _read_rule(
     for criteria in rule.findall("SourceSelectionCriteria"):
         # No version has replica status here, so ReplicaModifications is validated but ignored.
         _refuse_enabled(criteria, "SseKmsEncryptedObjects")
-        _is_enabled(criteria.find("ReplicaModifications"))
-    if not _is_enabled(rule.find("ExistingObjectReplication")):
+        _parse_enabled(criteria.find("ReplicaModifications"))
+    if not _parse_enabled(rule.find("ExistingObjectReplication")):
         reason = "A mirror copies all files, so ExistingObjectReplication cannot be Disabled."
         raise not_implemented(reason)
     priority = child_text(rule, "Priority")
@@ -118,7 +118,7 @@ def _read_rule(
         remote=remote,
         bucket=target_bucket,
         prefix=prefix,
-        is_enabled=_is_enabled(rule),
+        is_enabled=_parse_enabled(rule),
         priority=int(priority) if priority else None,
         role=role,
         arn=arn,
@@ -128,7 +128,7 @@ def _read_rule(
 def _read_deletes(rule: Element) -> Deletes:
     """Return which deletes a rule replicates. `DeleteReplication` is a MinIO extension."""
     markers, versions = (
-        (switch := rule.find(name)) is not None and _is_enabled(switch)
+        (switch := rule.find(name)) is not None and _parse_enabled(switch)
         for name in ("DeleteMarkerReplication", "DeleteReplication")
     )
     if versions and not markers:
@@ -137,7 +137,7 @@ def _read_deletes(rule: Element) -> Deletes:
 
 
 def _refuse_enabled(parent: Element, name: str) -> None:
-    if any(map(_is_enabled, parent.findall(name))):
+    if any(map(_parse_enabled, parent.findall(name))):
         raise not_implemented(f"{name} is not supported. Omit it, or set it to Disabled.")
 
 
@@ -169,7 +169,7 @@ def _read_destination(
     target_bucket = check_target_bucket(match[2])
     remote_name = match[1] or child_text(destination, "Account")
     usable_names = [
-        name for name, remote in remotes.items() if remote.is_for(bucket, target_bucket)
+        name for name, remote in remotes.items() if remote.is_allowed_for(bucket, target_bucket)
     ]
     if remote_name in usable_names:
         return str(remote_name), target_bucket, arn if match[1] else ""
@@ -184,7 +184,7 @@ def _read_destination(
     raise invalid_request(f"{arn} names no remote that this bucket may use. {advice}")
 
 
-def _is_enabled(switch: Element | None) -> bool:
+def _parse_enabled(switch: Element | None) -> bool:
     status = "Enabled" if switch is None else child_text(switch, "Status")
     if status not in ("Enabled", "Disabled"):
         raise malformed_xml("Status must be Enabled or Disabled.")
@@ -199,36 +199,40 @@ def _rule_element(mirror: MirrorRule) -> str:
         element("ID", mirror.id),
         "" if mirror.priority is None else element("Priority", mirror.priority),
         element("Filter", None, element("Prefix", mirror.prefix) if mirror.prefix else ""),
-        _status(mirror.is_enabled),
+        _status_element(mirror.is_enabled),
         element("Destination", None, element("Bucket", arn)),
-        element("DeleteMarkerReplication", None, _status(mirror.deletes != "none")),
-        element("DeleteReplication", None, _status(True)) if mirror.deletes == "all" else "",
+        element("DeleteMarkerReplication", None, _status_element(mirror.deletes != "none")),
+        element("DeleteReplication", None, _status_element(True))
+        if mirror.deletes == "all"
+        else "",
     )
 
 
-def _status(is_enabled: bool) -> str:
+def _status_element(is_enabled: bool) -> str:
     return element("Status", "Enabled" if is_enabled else "Disabled")
 
 
 @operations.route(f"GET /bucket?{RESOURCE}", "HeadBucket")
-async def greet_mirror(store: S3Store, call: S3Call) -> Answer:
+async def greet_mirror(store: S3Store, call: S3Call) -> HttpResponse:
     """Respond to the replication handshake with the bucket's capabilities."""
     access = call.access
     access.require("see", call.bucket)
-    is_owner = access.is_allowed(_OWNER, call.bucket)
+    is_owner = access.is_allowed(_OWNER_ACTION, call.bucket)
     greeting = make_handshake(store.coordinator, call.known_bucket, is_owner=is_owner)
-    return Answer(200, [(b"Content-Type", b"application/json")], msgspec.json.encode(greeting))
+    return HttpResponse(
+        200, [(b"Content-Type", b"application/json")], msgspec.json.encode(greeting)
+    )
 
 
 @operations.route(f"POST /bucket?{RESOURCE}", "PutObject")
-async def take_offers(store: S3Store, call: S3Call) -> Answer:
+async def take_offers(store: S3Store, call: S3Call) -> HttpResponse:
     """Apply a batch of replicated versions and deletes, and return a result for each."""
     access = call.access
-    access.require(_OWNER, call.bucket)
+    access.require(_OWNER_ACTION, call.bucket)
     body = await read_document(store, call, REQUEST_BYTES_MAX, needs_digest=True)
     access.confirm()
     try:
-        request = _offers.decode(body)
+        request = _offers_decoder.decode(body)
     except (msgspec.MsgspecError, ValueError, RecursionError):
         raise invalid_request("The body is not a valid replication request.") from None
     if len(request.offers) > OFFERS_MAX or not request.site.isalnum() or len(request.site) > 32:
@@ -238,8 +242,10 @@ async def take_offers(store: S3Store, call: S3Call) -> Answer:
 
     bucket = await store.coordinator.find_bucket(call.bucket)
     receiver = OfferReceiver(
-        store.coordinator, store.encryption, bucket, request, access, call.request.deleting
+        store.coordinator, store.encryption, bucket, request, access, call.request.record_deletion
     )
     # Finish even if the sender times out, since assembling a huge file can be slow.
-    replies = await run_shielded(receiver.take_all())
-    return Answer(200, [(b"Content-Type", b"application/msgpack")], msgspec.msgpack.encode(replies))
+    replies = await run_shielded(receiver.apply_offers())
+    return HttpResponse(
+        200, [(b"Content-Type", b"application/msgpack")], msgspec.msgpack.encode(replies)
+    )

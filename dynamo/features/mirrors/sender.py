@@ -10,11 +10,16 @@ import msgspec
 from twisted.internet.task import deferLater
 
 from dynamo.errors import DynamoError
-from dynamo.features.deliveries.interfaces import Audited, DeliveryFailed, FileFailure, FilesFailed
-from dynamo.features.deliveries.rules.deliveries import KEYS_SHOWN, DeliveryStatus
+from dynamo.features.deliveries.interfaces import (
+    AuditStepResult,
+    DeliveryFailed,
+    FileFailure,
+    FilesFailed,
+)
+from dynamo.features.deliveries.rules.deliveries import EXAMPLE_KEYS_MAX, DeliveryStatus
 from dynamo.features.feed.rules.changes import Change
 from dynamo.features.mirrors.mismatches import Mismatch
-from dynamo.features.mirrors.paired_listing import PairedPage, read_page
+from dynamo.features.mirrors.paired_listing import PairedPage, read_paired_page
 from dynamo.features.mirrors.replicator import Capabilities, Replicator
 from dynamo.features.mirrors.rules.audit_findings import AuditFindings
 from dynamo.features.mirrors.rules.last_copies import (
@@ -22,17 +27,17 @@ from dynamo.features.mirrors.rules.last_copies import (
     BlindSpot,
     OverwriteGuard,
     Risk,
-    add_spot,
+    add_blind_spot,
 )
 from dynamo.features.mirrors.rules.offers import BODY_BYTES_MAX, arrived_ms
 from dynamo.features.mirrors.rules.problems import describe_conflicts, describe_resolutions
-from dynamo.features.mirrors.s3_client.labels import label_in
-from dynamo.features.mirrors.source_bucket import SyncTask, WantedFile
-from dynamo.features.mirrors.sync_to_s3 import AT_ONCE
+from dynamo.features.mirrors.s3_client.labels import read_label
+from dynamo.features.mirrors.source_bucket import FileToSync, SyncTask
+from dynamo.features.mirrors.sync_to_s3 import FILES_AT_ONCE
 from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
-from dynamo.runtime.outcomes import results_in_batches
+from dynamo.runtime.outcomes import gather_in_batches
 
 PAUSE_S = 60.0
 """Delay between audit pages in a normal round."""
@@ -64,9 +69,9 @@ class MirrorSender:
     audit_at: float = -inf
 
     _findings: AuditFindings = attrs.field(factory=AuditFindings)
-    _saved: bytes = b""
+    _saved_findings: bytes = b""
     _is_open: bool = False
-    _opening: Lock = attrs.field(factory=Lock)
+    _open_lock: Lock = attrs.field(factory=Lock)
 
     _urgent_pages: float = STARTUP_PAGES
     """Remaining audit pages to check without delay."""
@@ -89,18 +94,18 @@ class MirrorSender:
         return self.replicator.batch_max
 
     @property
-    def alone_above(self) -> int:
+    def batched_bytes_max(self) -> int:
         return BODY_BYTES_MAX
 
     def is_wanted(self, change: Change) -> bool:
         """Accept every change: even after a delete, older versions may need replicating."""
         return True
 
-    async def check(self) -> None:
+    async def probe_target(self) -> None:
         """Probe the target bucket, recreating it if lost. Raise `DeliveryFailed` if unusable."""
-        await self._opening.run(self._open)
+        await self._open_lock.run(self._open)
 
-    def amend(self, status: DeliveryStatus) -> DeliveryStatus:
+    def amend_status(self, status: DeliveryStatus) -> DeliveryStatus:
         findings = self._findings
         replace = msgspec.structs.replace
         status = replace(
@@ -116,7 +121,7 @@ class MirrorSender:
             status,
             state="failing",
             held=len(findings.held),
-            held_keys=tuple(sorted(findings.held)[:KEYS_SHOWN]),
+            held_keys=tuple(sorted(findings.held)[:EXAMPLE_KEYS_MAX]),
             has_more_held=findings.has_more_held or bool(self._urgent_pages or self._wants_round),
             is_stopped=findings.is_stopped,
         )
@@ -132,7 +137,7 @@ class MirrorSender:
         """Probe the target. On first use, also load the audit state and start a rollback check."""
         replicator = self.replicator
         if not self._is_open:
-            self._findings = await replicator.stored.load_findings()
+            self._findings = await replicator.state_store.load_findings()
         capabilities = await replicator.find_capabilities()
         if not self._is_open:
             if capabilities.greeting is None:
@@ -140,25 +145,27 @@ class MirrorSender:
                 await deferLater(replicator.target.clock, 1.0)
                 capabilities = await replicator.find_capabilities(is_fresh=True)
             # The watermark read here covers everything that arrived before the probe above.
-            watermark_ms = await replicator.stored.load_announced_ms()
-            self._findings = await replicator.stored.load_findings()
-            self._begin(capabilities, watermark_ms)
+            watermark_ms = await replicator.state_store.load_watermark_ms()
+            self._findings = await replicator.state_store.load_findings()
+            self._start_audit(capabilities, watermark_ms)
         has_changed = self._record_protocol(capabilities)
         if has_changed or not self._is_open:
-            await self._save()
+            await self._save_findings()
             self._is_open = True
 
-    def _begin(self, capabilities: Capabilities, watermark_ms: int) -> None:
+    def _start_audit(self, capabilities: Capabilities, watermark_ms: int) -> None:
         findings = self._findings
         mirror = self.replicator.mirror
         is_new = not watermark_ms and bool(mirror.deletes_since_ms)
         if is_new and capabilities.greeting is not None and capabilities.greeting.has_mirrors:
             # Target writes made after the mirror was added do not count as conflicts.
             initial_spot = BlindSpot(0, mirror.deletes_since_ms + capabilities.offset_ms - SKEW_MS)
-            findings.spots = add_spot(findings.spots, initial_spot)
+            findings.spots = add_blind_spot(findings.spots, initial_spot)
             watermark_ms = 1
         if findings.foreign_after_ms is not None or is_new:
-            findings.spots = add_spot(findings.spots, BlindSpot(watermark_ms, capabilities.now_ms))
+            findings.spots = add_blind_spot(
+                findings.spots, BlindSpot(watermark_ms, capabilities.now_ms)
+            )
         self._begin_round()
         if findings.resumed_ms != mirror.resumed_ms:
             findings.resumed_ms = mirror.resumed_ms
@@ -184,37 +191,39 @@ class MirrorSender:
         findings.makes_offers = makes_offers
         return True
 
-    async def _save(self) -> None:
+    async def _save_findings(self) -> None:
         encoded_findings = msgspec.json.encode(self._findings)
-        if encoded_findings != self._saved:
-            await self.replicator.stored.save_findings(self._findings)
-            self._saved = encoded_findings
+        if encoded_findings != self._saved_findings:
+            await self.replicator.state_store.save_findings(self._findings)
+            self._saved_findings = encoded_findings
 
     # Sending.
 
     async def send(self, changes: Sequence[Change]) -> None:
         """Replicate these files, skipping conflicts. Raise `FilesFailed` if any fail."""
-        await self.check()
+        await self.probe_target()
         files = [
-            WantedFile(
+            FileToSync(
                 change.key, change.time_ms, change.version, is_missed=change.order == _MISSED
             )
             for change in changes
         ]
         failures = {
             key: FileFailure(mismatch.reason, mismatch.refused_bytes)
-            for key, mismatch in (await self._copy(files, "follow")).items()
+            for key, mismatch in (await self._sync_files(files, "follow")).items()
             if mismatch.difference == "failed"
         }
         if failures:
             raise FilesFailed(failures)
 
-    async def _copy(self, files: Sequence[WantedFile], task: SyncTask) -> dict[str, Mismatch]:
+    async def _sync_files(self, files: Sequence[FileToSync], task: SyncTask) -> dict[str, Mismatch]:
         """Replicate or compare files, apply the operator's decision, and record conflicts."""
         replicator = self.replicator
         findings = self._findings
         guard = await replicator.make_guard(findings)
-        mismatches = await replicator.copy(files, task, guard, on_uploaded=self._read_back)
+        mismatches = await replicator.sync_files(
+            files, task, guard, on_uploaded=self._check_label_support
+        )
         decided_files = [
             file
             for file in files
@@ -224,7 +233,7 @@ class MirrorSender:
             self._resolve_conflict(file, mismatches[file.key], guard) for file in decided_files
         )
         for file, remaining_mismatch in zip(
-            decided_files, await results_in_batches(decisions, AT_ONCE), strict=True
+            decided_files, await gather_in_batches(decisions, FILES_AT_ONCE), strict=True
         ):
             mismatches[file.key] = remaining_mismatch or Mismatch("different", is_repaired=True)
         findings.omissions = tuple(sorted({*findings.omissions, *replicator.omissions}))
@@ -233,9 +242,9 @@ class MirrorSender:
         for file in files:
             mismatch = mismatches.get(file.key)
             if mismatch is not None and mismatch.is_held:
-                findings.hold(file.key, mismatch.risk)
+                findings.record_conflict(file.key, mismatch.risk)
             elif task == "audit" and (mismatch is None or mismatch.difference != "failed"):
-                findings.hold(file.key, "")
+                findings.record_conflict(file.key, "")
         if findings.is_stopped and not was_stopped:
             log.warn(
                 "The mirror of {bucket!r} to {address} has stopped, because the target has files "
@@ -258,39 +267,41 @@ class MirrorSender:
         decision = self.replicator.mirror.decision
         if not (mismatch.is_held if decision == "overwrite" else decision and mismatch.risk):
             return False
-        return all(guard.time_of(copy) <= self._released_ms() for copy in mismatch.at_risk)
+        return all(
+            guard.written_at_ms(copy) <= self._released_ms() for copy in mismatch.copies_at_risk
+        )
 
     def _released_ms(self) -> int:
         # Plain S3 targets report times in whole seconds.
         return self.replicator.mirror.decided_ms + (0 if self._findings.makes_offers else 1000)
 
     async def _resolve_conflict(
-        self, file: WantedFile, conflict: Mismatch, guard: OverwriteGuard
+        self, file: FileToSync, conflict: Mismatch, guard: OverwriteGuard
     ) -> Mismatch | None:
         """Import or discard a file's conflicting target copies. Return any remaining mismatch."""
         replicator = self.replicator
         if replicator.mirror.decision == "fetch":
             try:
-                await replicator.fetch(file.key, conflict.at_risk, guard)
+                await replicator.fetch_copies(file.key, conflict.copies_at_risk, guard)
             except DynamoError as error:
                 if isinstance(error, DeliveryFailed) and error.is_down:
                     raise
                 return conflict._replace(difference="failed", reason=str(error), is_held=True)
         released_guard = attrs.evolve(guard, released_ms=self._released_ms(), is_stopped=False)
-        retry_file = attrs.evolve(file, reported=None)
-        return (await replicator.copy([retry_file], "follow", released_guard)).get(file.key)
+        retry_file = attrs.evolve(file, reported_version=None)
+        return (await replicator.sync_files([retry_file], "follow", released_guard)).get(file.key)
 
-    async def _read_back(self, key: str) -> None:
+    async def _check_label_support(self, key: str) -> None:
         """Check once whether the target preserves the metadata that identifies source versions."""
         if self._findings.keeps_labels is None:
             head = await self.replicator.target.head(key)
             if head.status == 200 and self._findings.keeps_labels is None:
-                self._findings.keeps_labels = bool(label_in(head))
-                await self._save()
+                self._findings.keeps_labels = bool(read_label(head))
+                await self._save_findings()
 
     # The audit.
 
-    def hurry(self) -> None:
+    def request_fast_round(self) -> None:
         if self._fast_round_ms is None:
             self._wants_round = True
             self.audit_at = -inf
@@ -301,9 +312,9 @@ class MirrorSender:
         self._wants_round = False
         self._fast_round_ms = self.replicator.coordinator.wall_ms()
 
-    async def audit(self, is_waiting: Callable[[str], bool]) -> Audited:
+    async def audit(self, is_waiting: Callable[[str], bool]) -> AuditStepResult:
         """Compare the next page of both listings, and return the files to replicate."""
-        await self.check()
+        await self.probe_target()
         replicator = self.replicator
         findings = self._findings
         now_ms = replicator.coordinator.wall_ms()
@@ -314,9 +325,11 @@ class MirrorSender:
         if findings.caught_up_ms < replicator.mirror.deletes_since_ms:
             findings.caught_up_ms = now_ms
         try:
-            page = await read_page(replicator, findings.cursor)
+            page = await read_paired_page(replicator, findings.cursor)
             guard = await replicator.make_guard(findings)
-            mismatches = await self._copy(self._list_candidates(page, guard, is_waiting), "audit")
+            mismatches = await self._sync_files(
+                self._list_candidates(page, guard, is_waiting), "audit"
+            )
         except BaseException:
             self.audit_at = -inf
             raise
@@ -334,33 +347,35 @@ class MirrorSender:
         ]
         risks: set[Risk] = {mismatch.risk for mismatch in mismatches.values() if mismatch.risk}
         has_missed = self._record_missing(page, {key: mismatches[key] for key in due_keys}, now_ms)
-        findings.pass_page(page.next, risks)
+        findings.advance_cursor(page.next, risks)
         self._is_clean &= not risks
-        self._plan_next(page, guard, has_missed=has_missed)
-        await self._save()
+        self._schedule_audit(page, guard, has_missed=has_missed)
+        await self._save_findings()
         fetch_errors = (
             f"{key} cannot be fetched. {mismatch.reason}"
             for key, mismatch in failures.items()
             if mismatch.is_held
         )
         changes = [Change(key, "stored", None, "", now_ms, _MISSED) for key in sorted(due_keys)]
-        return Audited(changes, ends_round=page.next is None, trouble=next(fetch_errors, ""))
+        return AuditStepResult(
+            changes, ends_round=page.next is None, warning=next(fetch_errors, "")
+        )
 
     def _list_candidates(
         self, page: PairedPage, guard: OverwriteGuard, is_waiting: Callable[[str], bool]
-    ) -> list[WantedFile]:
+    ) -> list[FileToSync]:
         """Return the files on a listing page that need a full comparison."""
         conflicts = self._findings.held
         cursor = self._findings.cursor
         files = [
-            pair.wanted(key, is_missed=True)
+            pair.make_file(key, is_missed=True)
             for key, pair in page.files.items()
             if key in conflicts or pair.may_differ(guard, self.replicator.target.wall_ms())
-            if key in conflicts or not is_waiting(key) or (pair.there and guard.spots)
+            if key in conflicts or not is_waiting(key) or (pair.target_entries and guard.spots)
         ]
         unlisted_keys = (key for key in conflicts if key not in page.files and key > cursor)
         return files + [
-            WantedFile(key) for key in unlisted_keys if page.next is None or key <= page.next
+            FileToSync(key) for key in unlisted_keys if page.next is None or key <= page.next
         ]
 
     def _record_missing(
@@ -370,14 +385,14 @@ class MirrorSender:
         overdue_mismatches = [
             mismatch
             for key, mismatch in due_mismatches.items()
-            for version in (page.files[key].here[:1] if key in page.files else ())
+            for version in (page.files[key].source_versions[:1] if key in page.files else ())
             if arrived_ms(version.version) < now_ms - IN_FLIGHT_MS
         ]
         if any(mismatch.difference == "missing" for mismatch in overdue_mismatches):
             self._findings.missed_ms = now_ms
         return bool(overdue_mismatches)
 
-    def _plan_next(self, page: PairedPage, guard: OverwriteGuard, *, has_missed: bool) -> None:
+    def _schedule_audit(self, page: PairedPage, guard: OverwriteGuard, *, has_missed: bool) -> None:
         findings = self._findings
         now = self.replicator.target.clock.seconds()
         self._urgent_pages = max(0, self._urgent_pages - 1)

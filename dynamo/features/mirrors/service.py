@@ -9,24 +9,24 @@ import attrs
 import msgspec
 
 from dynamo.bounds import BoundedMap
-from dynamo.errors import Refused
+from dynamo.errors import OperationRefused
 from dynamo.features.deliveries.http_client.client import HttpClients
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.deliveries import Delivery, DeliveryStatus, Kind
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.feed.rules.changes import EVERYTHING
-from dynamo.features.mirrors.remotes import Remotes
-from dynamo.features.mirrors.replicator import Capabilities, Replicator, prepare
+from dynamo.features.mirrors.remotes import RemoteRegistry
+from dynamo.features.mirrors.replicator import Capabilities, Replicator, prepare_target
 from dynamo.features.mirrors.rules.configuration import MirrorRule, Remote, mirrors_of
 from dynamo.features.mirrors.rules.problems import mirror_problems
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket
 from dynamo.features.mirrors.sender import MirrorSender
-from dynamo.features.mirrors.stored_state import StoredState
+from dynamo.features.mirrors.stored_state import MirrorStateStore
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.ops.problems.rules.snapshot import Problem
 
-AT_ONCE = 8
+TRANSFERS_AT_ONCE = 8
 """Concurrent transfers (files or batches) from one member to one remote."""
 
 TIMEOUT_S = 30.0
@@ -44,30 +44,30 @@ class Mirrors:
     encryption: Encryption
     http: HttpClients
     keep_s: float
-    remotes: Remotes = attrs.field(init=False)
+    remotes: RemoteRegistry = attrs.field(init=False)
     _replicators: BoundedMap[tuple[bytes, str, Remote], Replicator] = attrs.field(
         factory=lambda: BoundedMap(REPLICATORS_MAX)
     )
 
     def __attrs_post_init__(self) -> None:
-        self.remotes = Remotes(self.coordinator.buckets, self.encryption.sealing)
+        self.remotes = RemoteRegistry(self.coordinator.buckets, self.encryption.sealing)
 
     @property
     def kind(self) -> Kind:
         return "copy"
 
     @property
-    def at_once(self) -> Mapping[str, int]:
-        return dict.fromkeys(self.remotes.all(), AT_ONCE)
+    def concurrency_limits(self) -> Mapping[str, int]:
+        return dict.fromkeys(self.remotes.all(), TRANSFERS_AT_ONCE)
 
     def list_deliveries(self, bucket: Bucket) -> Iterable[Delivery]:
         for mirror in mirrors_of(bucket.properties):
             if mirror.is_enabled:
-                yield self.delivery_of(bucket, mirror)
+                yield self.make_delivery(bucket, mirror)
 
-    def delivery_of(self, bucket: Bucket, mirror: MirrorRule) -> Delivery:
+    def make_delivery(self, bucket: Bucket, mirror: MirrorRule) -> Delivery:
         remote = self.remotes.all().get(mirror.remote)
-        is_allowed = remote is None or remote.is_for(bucket, mirror.bucket)
+        is_allowed = remote is None or remote.is_allowed_for(bucket, mirror.bucket)
         dedicated_url = remote.url if remote is not None and is_allowed and remote.only_for else ""
         return Delivery(
             kind="copy",
@@ -90,14 +90,14 @@ class Mirrors:
 
     def make_sender(self, bucket: Bucket, delivery: Delivery) -> MirrorSender:
         for mirror in mirrors_of(bucket.properties):
-            if self.delivery_of(bucket, mirror).id == delivery.id:
+            if self.make_delivery(bucket, mirror).id == delivery.id:
                 return MirrorSender(self.find_replicator(bucket, mirror))
         raise DeliveryFailed("The mirror was changed.", is_down=True)
 
     def find_replicator(self, bucket: Bucket, mirror: MirrorRule) -> Replicator:
         """Return the replicator of a mirror. Raise `DeliveryFailed` if its remote is gone."""
         remote = self.remotes.all().get(mirror.remote)
-        if remote is None or not remote.is_for(bucket, mirror.bucket):
+        if remote is None or not remote.is_allowed_for(bucket, mirror.bucket):
             reason = f"The remote {mirror.remote!r} does not exist, or this mirror may not use it."
             raise DeliveryFailed(reason, is_down=True)
         # Exclude credentials from the cache key, so that uploads survive hourly key rotation.
@@ -106,7 +106,7 @@ class Mirrors:
         if cache_key not in self._replicators:
             target = self.open_bucket(remote, mirror.bucket, mirror.prefix)
             destination = remote.url, mirror.bucket, mirror.prefix
-            state_store = StoredState(self.coordinator, bucket.name, destination)
+            state_store = MirrorStateStore(self.coordinator, bucket.name, destination)
             self._replicators[cache_key] = Replicator(
                 self.coordinator, bucket, mirror, target, state_store, self.encryption, self.keep_s
             )
@@ -120,9 +120,11 @@ class Mirrors:
         remote_name, target_bucket, prefix = route
         target = self.open_bucket(remote, target_bucket, prefix)
         try:
-            return await prepare(self.coordinator, source, remote_name, target)
+            return await prepare_target(self.coordinator, source, remote_name, target)
         except DeliveryFailed as error:
-            raise Refused("remote_failed", f"{remote.url} cannot be used. {error}") from None
+            raise OperationRefused(
+                "remote_failed", f"{remote.url} cannot be used. {error}"
+            ) from None
 
     def open_bucket(self, remote: Remote, name: str, prefix: str) -> RemoteBucket:
         """Return a client for a remote bucket. Raise `ValueError` for an invalid URL or CA."""

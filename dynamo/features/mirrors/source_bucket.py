@@ -11,12 +11,12 @@ import msgspec
 from dynamo.errors import NotReady
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.feed.rules.replica_states import last_stamp
-from dynamo.features.mirrors.rules.last_copies import KnownState
-from dynamo.features.mirrors.stored_state import StoredState
+from dynamo.features.mirrors.rules.last_copies import SourceSummary
+from dynamo.features.mirrors.stored_state import MirrorStateStore
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult
-from dynamo.kernel.coordinator.scans import FETCH, MergedScan
+from dynamo.kernel.coordinator.scans import FETCH_KEYS, MergedScan
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.versions import NULL, stamp_of, version_id_of
@@ -31,7 +31,7 @@ CATCH_UP_MS = 600_000
 ABSENT = Version("", 0, 0, b"", 0, "", deleted=True)
 """Placeholder for a record without versions: a tombstone older than every write."""
 
-NO_RECORD = KnownState(None)
+NO_RECORD = SourceSummary(None)
 
 SyncTask = Literal["follow", "audit", "compare", "repair"]
 """Why a file is synchronized: a feed event (`follow`), the background `audit`, or verification
@@ -39,12 +39,12 @@ SyncTask = Literal["follow", "audit", "compare", "repair"]
 
 
 @attrs.frozen
-class WantedFile:
+class FileToSync:
     """A file to replicate or compare."""
 
     key: str
     changed_ms: int = 0
-    reported: Version | None = None
+    reported_version: Version | None = None
     """The version that the change feed reported at `changed_ms`."""
 
     target_versions: frozenset[str] = frozenset()
@@ -55,16 +55,16 @@ class WantedFile:
 
 
 @attrs.frozen
-class Original:
+class SourceVersion:
     """A version or tombstone in the source bucket."""
 
     key: str
     id: str
     version: Version
-    found: ReadResult | None = None
+    read_result: ReadResult | None = None
     """The read result needed to stream the content, or None if the version came from a scan."""
 
-    known: KnownState = NO_RECORD
+    summary: SourceSummary = NO_RECORD
     """The record summary that `OverwriteGuard` compares with the target copy."""
 
     sender: str = ""
@@ -76,7 +76,7 @@ class SourceBucket:
     coordinator: Coordinator
     bucket: Bucket
 
-    stored: StoredState | None = None
+    state_store: MirrorStateStore | None = None
     """Persists the replication watermark before versions are sent. None when only comparing."""
 
     sender: str = ""
@@ -84,16 +84,16 @@ class SourceBucket:
     reported_after_ms: int | None = None
     """A delete without a timestamp is replicated only if the feed reported it after this time."""
 
-    async def read(self, file: WantedFile) -> list[Original]:
+    async def read_versions(self, file: FileToSync) -> list[SourceVersion]:
         """Return all versions and tombstones of a file, oldest first."""
         if not versioning_of(self.bucket.properties):
-            return [await self.read_one(file, NULL)]
+            return [await self.read_version(file, NULL)]
         quorum = self.coordinator.replicas.quorum_for(self.bucket, STRICT, "listing")
 
-        async def collect(merge: MergedScan) -> list[Original]:
-            originals: list[Original] = []
+        async def collect(merge: MergedScan) -> list[SourceVersion]:
+            originals: list[SourceVersion] = []
             while (row := await merge.next()) and (version_id := version_id_of(row[0].decode())):
-                originals.append(self._describe(file, version_id, row[1]))
+                originals.append(self._describe_record(file, version_id, row[1]))
                 if len(originals) > VERSIONS_MAX:
                     raise DeliveryFailed(f"The file has more than {VERSIONS_MAX} versions.")
             return originals
@@ -103,18 +103,21 @@ class SourceBucket:
         epoch = in_flight.enter()
         try:
             originals = await self.coordinator.replicas.scan_file(
-                bucket_id, quorum, file.key, FETCH, collect
+                bucket_id, quorum, file.key, FETCH_KEYS, collect
             )
         finally:
             in_flight.leave(epoch)
-        if not any(original.version.stamp >= _stamp(file.reported) for original in originals):
-            self._wait_for_owners(file)
+        if not any(
+            original.version.stamp >= _stamp_or_zero(file.reported_version)
+            for original in originals
+        ):
+            self._defer_if_recent(file)
         if originals:
-            await self.announce(max(original.known.stamp or 0 for original in originals))
+            await self.raise_watermark(max(original.summary.stamp or 0 for original in originals))
         originals.reverse()  # Ids sort newest first, and timestamps can tie.
         return sorted(originals, key=_order_stamp)
 
-    async def read_one(self, file: WantedFile, version_id: str) -> Original:
+    async def read_version(self, file: FileToSync, version_id: str) -> SourceVersion:
         """Read one version of a file, with access to its content."""
         read_result = await self.coordinator.get(
             self.bucket.name, file.key, options=STRICT, version_id=version_id
@@ -122,30 +125,32 @@ class SourceBucket:
         if read_result.bucket.bucket_id != self.bucket.bucket_id:
             raise NotReady("The bucket was deleted and recreated.")
         record = read_result.record
-        reported_version = file.reported
+        reported_version = file.reported_version
         is_known = (
             reported_version is None
             or record.context.get(reported_version.actor, 0) >= reported_version.counter
         )
-        if not is_known and record.newest_stamp() < _stamp(reported_version):
-            self._wait_for_owners(file)
-        original = attrs.evolve(self._describe(file, version_id, record), found=read_result)
-        await self.announce(original.known.stamp or 0)
+        if not is_known and record.newest_stamp() < _stamp_or_zero(reported_version):
+            self._defer_if_recent(file)
+        original = attrs.evolve(
+            self._describe_record(file, version_id, record), read_result=read_result
+        )
+        await self.raise_watermark(original.summary.stamp or 0)
         return original
 
-    async def announce(self, stamp: int) -> None:
+    async def raise_watermark(self, stamp: int) -> None:
         """Durably raise the replication watermark to this timestamp."""
-        if self.stored is not None:
-            await self.stored.announce(stamp)
+        if self.state_store is not None:
+            await self.state_store.raise_watermark(stamp)
 
-    def _describe(self, file: WantedFile, version_id: str, record: Record) -> Original:
-        version = _state_of(record)
+    def _describe_record(self, file: FileToSync, version_id: str, record: Record) -> SourceVersion:
+        version = _visible_version(record)
         keeps_latest = self.bucket.properties.conflicts == "latest"
         if record.versions:
             live_dots = {(sibling.actor, sibling.counter) for sibling in record.versions}
             has_replaced = any(dot not in live_dots for dot in record.context.items())
             id_stamp = 0 if version_id == NULL else stamp_of(version_id)
-            summary = KnownState(
+            summary = SourceSummary(
                 max(last_stamp(Record({}, record.versions)), id_stamp),
                 None if version.deleted else version.etag,
                 may_step_back=DECIDED in record.context if keeps_latest else has_replaced,
@@ -154,33 +159,33 @@ class SourceBucket:
             # Tombstones in sibling buckets have no timestamp, and may be purged immediately.
             after_ms = self.reported_after_ms
             is_reported = after_ms is not None and file.changed_ms >= after_ms
-            summary = KnownState(0, may_step_back=True, is_reported=is_reported)
+            summary = SourceSummary(0, may_step_back=True, is_reported=is_reported)
         else:
             summary = NO_RECORD
-        return Original(file.key, version_id, version, known=summary, sender=self.sender)
+        return SourceVersion(file.key, version_id, version, summary=summary, sender=self.sender)
 
-    def _wait_for_owners(self, file: WantedFile) -> None:
+    def _defer_if_recent(self, file: FileToSync) -> None:
         """Raise `NotReady` while a version from the change feed may still reach its replicas."""
         is_young = self.coordinator.wall_ms() < file.changed_ms + CATCH_UP_MS
-        if file.reported is not None and is_young:
+        if file.reported_version is not None and is_young:
             raise NotReady("The owners of the file do not have its newest version yet.")
 
-    async def load(self, original: Original) -> Original:
+    async def load_version(self, original: SourceVersion) -> SourceVersion:
         """Reread a scanned version to get access to its content. It may have changed."""
-        if original.found is not None:
+        if original.read_result is not None:
             return original
-        return await self.read_one(WantedFile(original.key), original.id)
+        return await self.read_version(FileToSync(original.key), original.id)
 
     async def stream(
-        self, original: Original, start: int, stop: int, *, as_stored: bool = False
+        self, original: SourceVersion, start: int, stop: int, *, as_stored: bool = False
     ) -> AsyncGenerator[bytes, None]:
         """Yield a byte range of a loaded version, decrypted unless `as_stored`."""
         version = original.version
-        assert original.found is not None
+        assert original.read_result is not None
         if as_stored:
             meta = {name: value for name, value in version.meta.items() if name != KEY_META}
             version = msgspec.structs.replace(version, meta=meta)
-        pieces = self.coordinator.stream(original.found, version, start, stop)
+        pieces = self.coordinator.stream(original.read_result, version, start, stop)
         assert isinstance(pieces, AsyncGenerator)
         try:
             async for piece in pieces:
@@ -189,7 +194,7 @@ class SourceBucket:
             await pieces.aclose()
 
 
-def _state_of(record: Record) -> Version:
+def _visible_version(record: Record) -> Version:
     """Return the version that an S3 GET would see, or else the record's tombstone."""
     versions = record.siblings() or record.versions
     if versions and not versions[0].is_readable:
@@ -199,9 +204,9 @@ def _state_of(record: Record) -> Version:
     return versions[0] if versions else ABSENT
 
 
-def _order_stamp(original: Original) -> int:
+def _order_stamp(original: SourceVersion) -> int:
     return original.version.stamp if original.id == NULL else stamp_of(original.id)
 
 
-def _stamp(version: Version | None) -> int:
+def _stamp_or_zero(version: Version | None) -> int:
     return 0 if version is None else version.stamp

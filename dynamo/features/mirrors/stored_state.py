@@ -25,14 +25,14 @@ RENEW_MS = 1000
 """Maximum age of the replication watermark while sending. If a target drops metadata, its copies'
 arrival times are compared with the watermark."""
 
-_READ = RequestOptions(r="quorum", quorum="strict")
-_WRITE = RequestOptions(w="quorum", quorum="sloppy")
+_READ_OPTIONS = RequestOptions(r="quorum", quorum="strict")
+_WRITE_OPTIONS = RequestOptions(w="quorum", quorum="sloppy")
 
 T = TypeVar("T")
 
 
 @attrs.define(eq=False)
-class StoredState:
+class MirrorStateStore:
     """The persistent state of one mirror. Methods propagate `Coordinator` errors."""
 
     coordinator: Coordinator
@@ -41,22 +41,22 @@ class StoredState:
     destination: tuple[str, str, str]
     """Target URL, bucket and prefix."""
 
-    _announced_ms: int = 0
-    _announcing: Lock = attrs.field(factory=Lock)
+    _watermark_ms: int = 0
+    _watermark_lock: Lock = attrs.field(factory=Lock)
 
-    async def announce(self, stamp: int) -> None:
+    async def raise_watermark(self, stamp: int) -> None:
         """Durably raise the watermark, an upper bound on the timestamps sent to the target."""
         needed_ms = max(wall_ms_of(stamp), self.coordinator.wall_ms() - RENEW_MS)
-        if needed_ms > self._announced_ms:
-            await self._announcing.run(self._save_announced, needed_ms)
+        if needed_ms > self._watermark_ms:
+            await self._watermark_lock.run(self._save_watermark, needed_ms)
 
-    async def _save_announced(self, needed_ms: int) -> None:
-        if needed_ms > self._announced_ms:
+    async def _save_watermark(self, needed_ms: int) -> None:
+        if needed_ms > self._watermark_ms:
             until_ms = max(needed_ms, self.coordinator.wall_ms())
             await self._save("sent", until_ms)
-            self._announced_ms = until_ms
+            self._watermark_ms = until_ms
 
-    async def load_announced_ms(self) -> int:
+    async def load_watermark_ms(self) -> int:
         """Return the time of the newest version that may have been sent, or 0."""
         return await self._load("sent", int) or 0
 
@@ -66,12 +66,14 @@ class StoredState:
     async def save_findings(self, findings: AuditFindings) -> None:
         await self._save("findings", findings)
 
-    def _key(self, name: str) -> str:
+    def _make_key(self, name: str) -> str:
         digest = blake2b(msgspec.json.encode(self.destination), digest_size=8).hexdigest()
         return f"{CHECKPOINT_PREFIX}place/{digest}/{name}"
 
     async def _load(self, name: str, value_type: type[T]) -> T | None:
-        read_result = await self.coordinator.get(self.bucket, self._key(name), options=_READ)
+        read_result = await self.coordinator.get(
+            self.bucket, self._make_key(name), options=_READ_OPTIONS
+        )
         for version in read_result.record.siblings():
             pieces = self.coordinator.stream(read_result, version, 0, version.size)
             return msgspec.json.decode(b"".join([piece async for piece in pieces]), type=value_type)
@@ -81,4 +83,6 @@ class StoredState:
         upload = Upload(
             body=BufferedBody(msgspec.json.encode(value)), is_counted=True, is_plain=True
         )
-        await self.coordinator.put(self.bucket, self._key(name), upload, options=_WRITE)
+        await self.coordinator.put(
+            self.bucket, self._make_key(name), upload, options=_WRITE_OPTIONS
+        )

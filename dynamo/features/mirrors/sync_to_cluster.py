@@ -31,8 +31,8 @@ from dynamo.features.mirrors.mismatches import (
     is_outage,
     join_mismatches,
 )
-from dynamo.features.mirrors.read_copies import ContentCheck
-from dynamo.features.mirrors.rules.last_copies import Copy, OverwriteGuard
+from dynamo.features.mirrors.read_copies import ContentComparer
+from dynamo.features.mirrors.rules.last_copies import OverwriteGuard, TargetCopy
 from dynamo.features.mirrors.rules.offers import (
     BODY_BYTES_MAX,
     OFFERS_MAX,
@@ -52,22 +52,22 @@ from dynamo.features.mirrors.s3_client.remote_bucket import (
 )
 from dynamo.features.mirrors.source_bucket import (
     ABSENT,
-    Original,
+    FileToSync,
     SourceBucket,
+    SourceVersion,
     SyncTask,
-    WantedFile,
 )
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import PARTS_META, encode_parts
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, is_id
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.runtime.outcomes import results_in_batches
+from dynamo.runtime.outcomes import gather_in_batches
 
 EAGER_BYTES_MAX = 16 * 1024
 """Content up to this size is included in the first request, which saves a round trip."""
 
-_replies = msgspec.msgpack.Decoder(list[Reply])
+_replies_decoder = msgspec.msgpack.Decoder(list[Reply])
 
 
 T = TypeVar("T")
@@ -80,10 +80,10 @@ class HandshakeOutdated(DeliveryFailed):
 class _Resend(NamedTuple):
     """A version to send again, this time with its content."""
 
-    wanted: WantedFile
-    state: Original
+    file: FileToSync
+    original: SourceVersion
 
-    over: int | None = None
+    overwrite_stamp: int | None = None
     is_forced: bool = False
     """True to overwrite the target's version even if it appears identical."""
 
@@ -101,16 +101,16 @@ class ClusterSync:
     greeting: Greeting
     guard: OverwriteGuard
     task: SyncTask
-    contents: ContentCheck | None = None
+    comparer: ContentComparer | None = None
     _mismatches: dict[str, Mismatch] = attrs.field(factory=dict)
 
     @property
     def _is_dry_run(self) -> bool:
         return self.task in ("audit", "compare")
 
-    async def copy(self, files: Sequence[WantedFile]) -> dict[str, Mismatch]:
+    async def sync_files(self, files: Sequence[FileToSync]) -> dict[str, Mismatch]:
         """Replicate or compare these files, and return the mismatches by key."""
-        histories = await results_in_batches(self._read(file) for file in files)
+        histories = await gather_in_batches(self._read_originals(file) for file in files)
         originals = [
             (file, original)
             for file, history in zip(files, histories, strict=True)
@@ -119,13 +119,15 @@ class ClusterSync:
         resends: list[_Resend] = []
         for start in range(0, len(originals), OFFERS_MAX):
             batch = originals[start : start + OFFERS_MAX]
-            replies = await self._offer([self._first_offer(original) for _, original in batch])
+            replies = await self._send_offers(
+                [self._first_offer(original) for _, original in batch]
+            )
             if any(reply.has_mirrors not in (None, self.greeting.has_mirrors) for reply in replies):
                 raise HandshakeOutdated(
                     "The mirror configuration of the target bucket has changed.", is_down=True
                 )
             pairs = zip(batch, replies, strict=True)
-            outcomes = await results_in_batches(
+            outcomes = await gather_in_batches(
                 self._isolate_failure(original, self._handle_reply(file, original, reply))
                 for (file, original), reply in pairs
             )
@@ -134,36 +136,36 @@ class ClusterSync:
             ]
         # Batch small files and send them first, so that large ones do not delay them.
         resend_batch: list[_Resend] = []
-        for resend in sorted(resends, key=lambda resend: resend.state.version.size):
-            size = sum(pending.state.version.size for pending in (*resend_batch, resend))
+        for resend in sorted(resends, key=lambda resend: resend.original.version.size):
+            size = sum(pending.original.version.size for pending in (*resend_batch, resend))
             if resend_batch and (size > BODY_BYTES_MAX or len(resend_batch) == OFFERS_MAX):
-                await self._resend(resend_batch)
+                await self._resend_batch(resend_batch)
                 resend_batch = []
             resend_batch.append(resend)
-        await self._resend(resend_batch)
+        await self._resend_batch(resend_batch)
         return self._mismatches
 
-    async def _read(self, file: WantedFile) -> list[Original]:
+    async def _read_originals(self, file: FileToSync) -> list[SourceVersion]:
         """Return the versions and tombstones of a file to offer to the target."""
         try:
-            originals = await self.source.read(file)
+            originals = await self.source.read_versions(file)
         except DynamoError as error:
             self._record_mismatch(file.key, explain_failure(error, 0))
             return []
         unknown_ids = sorted(
             filter(is_id, file.target_versions - {original.id for original in originals})
         )
-        originals += [Original(file.key, version_id, ABSENT) for version_id in unknown_ids]
+        originals += [SourceVersion(file.key, version_id, ABSENT) for version_id in unknown_ids]
         return [original for original in originals if self._is_offered(file, original)]
 
-    def _is_offered(self, file: WantedFile, original: Original) -> bool:
+    def _is_offered(self, file: FileToSync, original: SourceVersion) -> bool:
         version = original.version
         deletes = self.guard.deletes
         if is_delete_marker(version):
             # A delete marker with version id `null` would overwrite data.
             return deletes == "all" or (deletes == "markers" and original.id != NULL)
         if version.deleted and not self._is_dry_run:
-            is_free = self.guard.unasked_after_ms(original.key, original.known) is not None
+            is_free = self.guard.unchecked_after_ms(original.key, original.summary) is not None
             if deletes == "none" or not (self.greeting.now_ms or is_free or not version.stamp):
                 return False
         if self.task in ("compare", "repair") or not version.notes:
@@ -178,7 +180,7 @@ class ClusterSync:
         )
 
     async def _handle_reply(
-        self, file: WantedFile, original: Original, reply: Reply
+        self, file: FileToSync, original: SourceVersion, reply: Reply
     ) -> _Resend | None:
         """Handle the target's first reply: record any mismatch, and return what to send next."""
         if reply.verdict == "has" and self.task in ("compare", "repair"):
@@ -188,9 +190,9 @@ class ClusterSync:
             return None
         if reply.verdict == "newer":
             # The target's newer copy may stem from a source write made since our read.
-            unreported_file = attrs.evolve(file, reported=None)
+            unreported_file = attrs.evolve(file, reported_version=None)
             previous_original = original
-            original = await self.source.read_one(unreported_file, original.id)
+            original = await self.source.read_version(unreported_file, original.id)
             if (
                 original.version.place != previous_original.version.place
                 and original.version.stamp >= reply.stamp
@@ -218,9 +220,9 @@ class ClusterSync:
         self._record_if_dry_run(original, mismatch)
         return _Resend(file, original, reply.stamp)
 
-    def _classify_copy(self, original: Original, reply: Reply) -> Mismatch:
+    def _classify_copy(self, original: SourceVersion, reply: Reply) -> Mismatch:
         """Classify a differing target copy, and decide whether it may be overwritten."""
-        copy = Copy(
+        copy = TargetCopy(
             reply.etag,
             reply.stamp,
             reply.arrived_ms,
@@ -229,23 +231,23 @@ class ClusterSync:
             original.id if self.greeting.has_versions else "",
             reply.is_marker,
         )
-        ruling, risk = self.guard.rule(original.key, copy, original.known)
+        ruling, risk = self.guard.decide_overwrite(original.key, copy, original.summary)
         difference: Difference = "different"
         if original.version.deleted or (reply.verdict == "newer" and not reply.is_yours):
             difference = "extra" if original.version.deleted else "newer"
         mismatch = explain_ruling(ruling, risk, copy, difference)
-        is_unknown_marker = copy.is_marker and original.known.stamp is None
-        return mismatch._replace(at_risk=(copy,)) if is_unknown_marker else mismatch
+        is_unknown_marker = copy.is_marker and original.summary.stamp is None
+        return mismatch._replace(copies_at_risk=(copy,)) if is_unknown_marker else mismatch
 
-    async def _verify_copy(self, original: Original, reply: Reply) -> _Resend | None:
+    async def _verify_copy(self, original: SourceVersion, reply: Reply) -> _Resend | None:
         """Compare the tags, locks and optionally content of a version that both sides have."""
         version = original.version
         reason = ""
         if reply.has_other_notes:
             reason = "The tags or object locks differ."
-        elif self.contents is not None and reply.has_file and not is_delete_marker(version):
+        elif self.comparer is not None and reply.has_file and not is_delete_marker(version):
             target_version = original.id if self.greeting.has_versions else ""
-            reason = await self.contents.explain(original, target_version)
+            reason = await self.comparer.find_difference(original, target_version)
         if not reason:
             return None
         may_come_back = reply.has_other_notes and self.greeting.has_mirrors
@@ -255,7 +257,7 @@ class ClusterSync:
         return (
             None
             if skips_repair
-            else _Resend(WantedFile(original.key), original, reply.stamp, is_forced=True)
+            else _Resend(FileToSync(original.key), original, reply.stamp, is_forced=True)
         )
 
     def _may_overwrite_newer(self, reply: Reply) -> bool:
@@ -269,19 +271,19 @@ class ClusterSync:
         quorum = self.source.coordinator.replicas.quorum_for(bucket, STRICT, "read")
         return reply.is_yours and (quorum.is_exact or not quorum.keeps_latest)
 
-    def _first_offer(self, original: Original) -> Offer:
+    def _first_offer(self, original: SourceVersion) -> Offer:
         version = original.version
         has_inline_body = not (version.stripped or version.chunks or version.deleted)
         if self.task == "follow" and has_inline_body and version.size <= EAGER_BYTES_MAX:
             return replace(self._metadata_offer(original), body=version.body)
         return self._metadata_offer(original)
 
-    def _metadata_offer(self, original: Original) -> Offer:
+    def _metadata_offer(self, original: SourceVersion) -> Offer:
         """Build the offer for a version, without its content."""
         offer = replace(
             make_offer(original.key, original.id, original.version),
             is_careful=True,
-            unasked_after_ms=self.guard.unasked_after_ms(original.key, original.known),
+            unasked_after_ms=self.guard.unchecked_after_ms(original.key, original.summary),
         )
         if offer.is_deleted or key_kind(original.version) != "cluster":
             return offer
@@ -289,19 +291,21 @@ class ClusterSync:
         key = self.encryption.content_key(original.version)
         return replace(offer, meta=meta, content_key=key)
 
-    async def _resend(self, resends: Sequence[_Resend]) -> None:
+    async def _resend_batch(self, resends: Sequence[_Resend]) -> None:
         """Send these versions to the target with their content."""
-        outcomes = await results_in_batches(
-            self._isolate_failure(resend.state, self._full_offer(resend)) for resend in resends
+        outcomes = await gather_in_batches(
+            self._isolate_failure(resend.original, self._full_offer(resend)) for resend in resends
         )
         full_offers = [outcome for outcome in outcomes if outcome is not None]
-        replies = await self._offer([offer for _, offer in full_offers]) if full_offers else []
+        replies = (
+            await self._send_offers([offer for _, offer in full_offers]) if full_offers else []
+        )
         for (original, offer), reply in zip(full_offers, replies, strict=True):
-            await self._isolate_failure(original, self._finish(original, offer, reply))
+            await self._isolate_failure(original, self._finish_transfer(original, offer, reply))
 
-    async def _finish(self, original: Original, offer: Offer, reply: Reply) -> None:
+    async def _finish_transfer(self, original: SourceVersion, offer: Offer, reply: Reply) -> None:
         if reply.upload_id:
-            reply = await self._upload(original, offer, reply)
+            reply = await self._upload_parts(original, offer, reply)
         if reply.verdict in ("wants", "asks", "newer"):
             raise NotReady("The target copy changed during the transfer.")
         # A concurrent sender may have stored the version first.
@@ -309,7 +313,7 @@ class ClusterSync:
             original, replace(reply, verdict="stored") if reply.verdict == "has" else reply
         )
 
-    async def _isolate_failure(self, original: Original, work: Awaitable[T]) -> T | None:
+    async def _isolate_failure(self, original: SourceVersion, work: Awaitable[T]) -> T | None:
         """Await `work`. Record a per-file failure and return None, but propagate an outage."""
         try:
             return await work
@@ -319,29 +323,29 @@ class ClusterSync:
             self._record_mismatch(original.key, explain_failure(error, original.version.size))
             return None
 
-    async def _full_offer(self, resend: _Resend) -> tuple[Original, Offer] | None:
+    async def _full_offer(self, resend: _Resend) -> tuple[SourceVersion, Offer] | None:
         """Load a version and build its offer with content. Return None if no longer needed."""
         source = self.source
-        original = await self.source.load(resend.state)
-        if not self._is_offered(resend.wanted, original):
+        original = await self.source.load_version(resend.original)
+        if not self._is_offered(resend.file, original):
             return None
         version = original.version
         offer = self._metadata_offer(original)
         # The permission to overwrite applies only if the source version is unchanged.
         if (version.place, version.deleted) == (
-            resend.state.version.place,
-            resend.state.version.deleted,
+            resend.original.version.place,
+            resend.original.version.deleted,
         ):
-            offer = replace(offer, over=resend.over, is_forced=resend.is_forced)
+            offer = replace(offer, over=resend.overwrite_stamp, is_forced=resend.is_forced)
         if offer.over is not None and offer.over >= offer.stamp:
-            await source.announce(offer.over + 1)  # The target copy gets this timestamp.
+            await source.raise_watermark(offer.over + 1)  # The target copy gets this timestamp.
         if version.deleted:
             return original, offer
         if version.size <= BODY_BYTES_MAX and PARTS_META not in version.meta:
             async with aclosing(source.stream(original, 0, version.size, as_stored=True)) as pieces:
                 return original, replace(offer, body=b"".join([piece async for piece in pieces]))
-        assert original.found is not None
-        parts = await source.coordinator.contents.parts(original.found, version)
+        assert original.read_result is not None
+        parts = await source.coordinator.contents.parts(original.read_result, version)
         return original, replace(
             offer,
             content_id=blake2b(b"".join(version.chunks), digest_size=16).hexdigest(),
@@ -349,7 +353,7 @@ class ClusterSync:
             part_list=encode_parts(parts)[0] if parts else b"",
         )
 
-    async def _upload(self, original: Original, offer: Offer, reply: Reply) -> Reply:
+    async def _upload_parts(self, original: SourceVersion, offer: Offer, reply: Reply) -> Reply:
         """Upload the missing parts, repeat the offer, and return the target's reply."""
         part_bytes = piece_bytes(offer.size)
         memory = self.source.coordinator.bodies.budget
@@ -360,14 +364,14 @@ class ClusterSync:
             async with read_payload(pieces, stop - start, memory) as body:
                 await self.target.put_part(offer.key, reply.upload_id, number, body)
             del body
-        return (await self._offer([offer]))[0]
+        return (await self._send_offers([offer]))[0]
 
-    async def _offer(self, offers: list[Offer]) -> list[Reply]:
+    async def _send_offers(self, offers: list[Offer]) -> list[Reply]:
         request = Offers(site=self.site, offers=offers, is_trial=self._is_dry_run)
         body = make_payload(msgspec.msgpack.encode(request))
-        response = await self.target.ask("POST", query={RESOURCE: ""}, body=body)
+        response = await self.target.request("POST", query={RESOURCE: ""}, body=body)
         try:
-            replies = _replies.decode(response.body)
+            replies = _replies_decoder.decode(response.body)
         except (msgspec.MsgspecError, ValueError):
             replies = []
         if len(replies) != len(offers):
@@ -379,12 +383,12 @@ class ClusterSync:
     def _record_mismatch(self, key: str, mismatch: Mismatch) -> None:
         self._mismatches[key] = join_mismatches(self._mismatches.get(key), mismatch)
 
-    def _record_if_dry_run(self, original: Original, mismatch: Mismatch) -> None:
+    def _record_if_dry_run(self, original: SourceVersion, mismatch: Mismatch) -> None:
         """Record a mismatch only in a dry run. Otherwise it is about to be repaired."""
         if self._is_dry_run:
             self._record_mismatch(original.key, mismatch)
 
-    def _record_result(self, original: Original, reply: Reply) -> None:
+    def _record_result(self, original: SourceVersion, reply: Reply) -> None:
         """Record whether the target finally stored or rejected a version."""
         version = original.version
         if reply.verdict == "refused":

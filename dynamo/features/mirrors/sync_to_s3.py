@@ -25,8 +25,8 @@ from dynamo.features.mirrors.mismatches import (
     is_outage,
     join_mismatches,
 )
-from dynamo.features.mirrors.read_copies import ContentCheck, describe_head, describe_listed
-from dynamo.features.mirrors.rules.last_copies import Copy, KnownState, OverwriteGuard
+from dynamo.features.mirrors.read_copies import ContentComparer, describe_entry, describe_head
+from dynamo.features.mirrors.rules.last_copies import OverwriteGuard, SourceSummary, TargetCopy
 from dynamo.features.mirrors.rules.version_plan import (
     EXPIRY_MIN_MS,
     FOREIGN,
@@ -39,26 +39,26 @@ from dynamo.features.mirrors.s3_client.errors import StoreRefused
 from dynamo.features.mirrors.s3_client.labels import (
     differing_headers,
     is_copy_of,
-    label_in,
-    label_of,
-    sender_in,
+    make_label,
+    read_label,
+    read_sender,
 )
-from dynamo.features.mirrors.s3_client.listing import Listed
-from dynamo.features.mirrors.s3_client.remote_bucket import Headers, RemoteBucket, etag_in
+from dynamo.features.mirrors.s3_client.listing import ListingEntry
+from dynamo.features.mirrors.s3_client.remote_bucket import Headers, RemoteBucket, read_etag
 from dynamo.features.mirrors.s3_client.uploader import Uploader
 from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION
 from dynamo.features.mirrors.source_bucket import (
     NO_RECORD,
     VERSIONS_MAX,
-    Original,
+    FileToSync,
     SourceBucket,
+    SourceVersion,
     SyncTask,
-    WantedFile,
 )
 from dynamo.features.tags.rules import TAGS, tags_of
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.runtime.outcomes import results_in_batches
+from dynamo.runtime.outcomes import gather_in_batches
 
 ROUNDS_MAX = 4
 """Consecutive attempts to synchronize a changing file before it is deferred."""
@@ -66,10 +66,10 @@ ROUNDS_MAX = 4
 LABELS_MAX = 10_000
 """Size of the cache that maps target versions to source versions."""
 
-AT_ONCE = 8
+FILES_AT_ONCE = 8
 """Files of one page that are verified at the same time."""
 
-CUSTOMER_KEY = (
+CUSTOMER_KEY_MESSAGE = (
     "The file is encrypted with a customer-provided key (SSE-C), and can only be replicated to "
     "another Dynamo cluster."
 )
@@ -79,10 +79,10 @@ _MD5 = re.compile("[0-9a-f]{32}")
 _FLAWED = "flawed"
 """Replaces the source version id of a copy that failed verification, so that it is sent again."""
 
-Labels = BoundedMap[tuple[str, str], tuple[str, str]]
+LabelCache = BoundedMap[tuple[str, str], tuple[str, str]]
 """Maps a target (key, version id) to the ids of its source version and source bucket."""
 
-Outcome = tuple[Mismatch | None, bool]
+SyncOutcome = tuple[Mismatch | None, bool]
 """The mismatch found, and whether synchronization is finished."""
 
 
@@ -92,13 +92,13 @@ class S3Sync:
 
     source: SourceBucket
     uploader: Uploader
-    labels: Labels
+    labels: LabelCache
     copies_versions: bool
     """True if both buckets are versioned. Otherwise only the current version is copied."""
 
     guard: OverwriteGuard
     task: SyncTask
-    contents: ContentCheck | None = None
+    comparer: ContentComparer | None = None
 
     on_uploaded: Callable[[str], Awaitable[None]] | None = None
     """Called with the key after each upload."""
@@ -114,17 +114,17 @@ class S3Sync:
     def _target(self) -> RemoteBucket:
         return self.uploader.target
 
-    async def copy(self, files: Sequence[WantedFile]) -> dict[str, Mismatch]:
+    async def sync_files(self, files: Sequence[FileToSync]) -> dict[str, Mismatch]:
         """Replicate or compare these files, and return the mismatches by key."""
-        mismatches = await results_in_batches(map(self._copy_one, files), AT_ONCE)
+        mismatches = await gather_in_batches(map(self._sync_file, files), FILES_AT_ONCE)
         return {
             file.key: mismatch for file, mismatch in zip(files, mismatches, strict=True) if mismatch
         }
 
-    async def _copy_one(self, file: WantedFile) -> Mismatch | None:
+    async def _sync_file(self, file: FileToSync) -> Mismatch | None:
         first_mismatch: Mismatch | None = None
         try:
-            if reason := await self.uploader.probes.explain_name(file.key):
+            if reason := await self.uploader.probes.find_name_problem(file.key):
                 if await self._exists_on_source(file):
                     raise DeliveryFailed(reason)
                 return None
@@ -149,10 +149,10 @@ class S3Sync:
                 raise
             return explain_failure(error, size)
 
-    async def _exists_on_source(self, file: WantedFile) -> bool:
-        return _current_of(await self.source.read(file)) is not None
+    async def _exists_on_source(self, file: FileToSync) -> bool:
+        return _find_current(await self.source.read_versions(file)) is not None
 
-    async def _sync_current(self, file: WantedFile, attempt: int) -> Outcome:
+    async def _sync_current(self, file: FileToSync, attempt: int) -> SyncOutcome:
         """Synchronize a file's current version. `attempt` counts earlier attempts."""
         key = file.key
         head = await self._target.head(key)
@@ -162,11 +162,11 @@ class S3Sync:
             # Some providers answer HEAD for any non-empty prefix, and then fail preconditions.
             entries, _ = await self._target.list_page(key, ("", ""), with_versions=False)
             has_copy = any(entry.key == key for entry in entries)
-        originals = await self.source.read(file)
-        original = _current_of(originals)
+        originals = await self.source.read_versions(file)
+        original = _find_current(originals)
         mismatch: Mismatch | None = Mismatch("missing", is_due=True)
         if original is None and not self._is_dry_run:
-            await self.uploader.abort_upload_of(key)
+            await self.uploader.abort_pending_upload(key)
         if original is None and not has_copy:
             return None, True
         if original is not None and has_copy and self._is_current(original, head):
@@ -175,12 +175,14 @@ class S3Sync:
                 return mismatch or await self._sync_tags(original, {}), True
         elif has_copy:
             copy = describe_head(head, self.source.sender)
-            ruling, risk = self.guard.rule(key, copy, _known_of(originals, original))
+            ruling, risk = self.guard.decide_overwrite(
+                key, copy, _summarize_source(originals, original)
+            )
             mismatch = explain_ruling(ruling, risk, copy, "different" if original else "extra")
             if not mismatch.is_due:
                 return mismatch, True
         if original is not None and key_kind(original.version) == "customer":
-            raise DeliveryFailed(CUSTOMER_KEY)
+            raise DeliveryFailed(CUSTOMER_KEY_MESSAGE)
         if self._is_dry_run:
             return mismatch, False
         etag = head.headers.get(b"etag", b"*")
@@ -189,28 +191,30 @@ class S3Sync:
         try:
             if original is None:
                 await self.uploader.delete(key, condition)
-            elif not (loaded_original := await self.source.load(original)).version.deleted:
-                await self._put(loaded_original, condition)
+            elif not (loaded_original := await self.source.load_version(original)).version.deleted:
+                await self._upload_version(loaded_original, condition)
         except StoreRefused as error:
             if error.store_code == "NoSuchKey" or error.status in (409, 412):
                 return mismatch, False
             raise
-        is_same = _summary(_current_of(await self.source.read(file))) == _summary(original)
+        is_same = _fingerprint(
+            _find_current(await self.source.read_versions(file))
+        ) == _fingerprint(original)
         # A repair verifies its upload in another round.
         return mismatch, is_same and not (self.task == "repair" and original and not attempt)
 
-    def _is_current(self, original: Original, head: TargetResponse) -> bool:
+    def _is_current(self, original: SourceVersion, head: TargetResponse) -> bool:
         """Return True if the target has this version or an identical one."""
-        has_other_label = label_in(head) != label_of(original)
+        has_other_label = read_label(head) != make_label(original)
         return is_copy_of(original, head) and not (
-            has_other_label and self._lacks_encryption(original, head)
+            has_other_label and self._is_missing_encryption(original, head)
         )
 
-    def _lacks_encryption(self, original: Original, head: TargetResponse) -> bool:
+    def _is_missing_encryption(self, original: SourceVersion, head: TargetResponse) -> bool:
         is_encrypted = ENCRYPTION in head.headers or self.uploader.probes.always_encrypts
         return bool(key_kind(original.version)) and not is_encrypted
 
-    async def _put(self, original: Original, condition: Headers) -> TargetResponse:
+    async def _upload_version(self, original: SourceVersion, condition: Headers) -> TargetResponse:
         self._sizes[original.key] = original.version.size
         response = await self.uploader.put(self.source, original, condition)
         if self.on_uploaded is not None:
@@ -218,40 +222,40 @@ class S3Sync:
         return response
 
     async def _verify_copy(
-        self, original: Original, target_version: str, head: TargetResponse | None = None
+        self, original: SourceVersion, target_version: str, head: TargetResponse | None = None
     ) -> Mismatch | None:
         """During verification, compare a copy's size, ETag, headers and optionally content."""
         if self.task not in ("compare", "repair"):
             return None
-        if self.contents is not None and (
-            reason := await self.contents.explain(original, target_version)
+        if self.comparer is not None and (
+            reason := await self.comparer.find_difference(original, target_version)
         ):
             return Mismatch("different", reason=reason)
         head = head or await self._target.head(original.key, target_version)
         if not is_copy_of(original, head):
             return Mismatch("different", reason="The size differs.")
-        etags = {original.version.etag, etag_in(head).lower()}
+        etags = {original.version.etag, read_etag(head).lower()}
         if len(etags) > 1 and all(map(_MD5.fullmatch, etags)) and ENCRYPTION not in head.headers:
             return Mismatch("different", reason="The MD5 differs.")
-        if self._lacks_encryption(original, head):
+        if self._is_missing_encryption(original, head):
             return Mismatch("different", reason="The copy is not encrypted.")
         if names := differing_headers(original, head):
             return Mismatch("partial", reason=f"These headers differ: {', '.join(names)}."[:500])
         return None
 
-    async def _sync_versions(self, file: WantedFile, attempt: int) -> Outcome:
+    async def _sync_versions(self, file: FileToSync, attempt: int) -> SyncOutcome:
         """Synchronize a file's version history. `attempt` counts earlier attempts."""
         key = file.key
         listing = await self._list_versions(file.key)
-        if await self._shows_no_history(file, listing):
+        if await self._is_history_hidden(file, listing):
             return await self._sync_current(file, attempt)  # Avoids duplicate versions on retry.
-        copies = [await self._describe(entry) for entry in listing]
-        originals = await self.source.read(file)
+        copies = [await self._describe_version(entry) for entry in listing]
+        originals = await self.source.read_versions(file)
         live_versions = [original for original in originals if not original.version.deleted]
         copyable_versions = [
             original for original in live_versions if key_kind(original.version) != "customer"
         ]
-        by_label = {_label(original): original for original in copyable_versions}
+        by_label = {_history_label(original): original for original in copyable_versions}
         labels, unresolved = self._classify_versions(key, copies, originals)
         is_unknown = unresolved is not None and not originals and not self.guard.is_repair
         if unresolved is not None and (unresolved.is_held or (is_unknown and FOREIGN in labels)):
@@ -265,13 +269,13 @@ class S3Sync:
                     labels[index] = _FLAWED
         plan = plan_versions(
             fit_markers(
-                [*map(_label, copyable_versions)],
+                [*map(_history_label, copyable_versions)],
                 labels,
                 has_tried=bool(attempt) or self._is_dry_run,
             ),
             labels,
             copies_deletes=self.guard.deletes != "none",
-            fills_past=self._fills_past(copyable_versions),
+            fills_past=self._should_backfill(copyable_versions),
         )
         if plan.added or plan.removed:
             if not self._is_dry_run:
@@ -284,10 +288,10 @@ class S3Sync:
                 tag_mismatch = await self._sync_tags(by_label[label], {"versionId": entry.id})
                 flaw = flaw or tag_mismatch
         if len(copyable_versions) < len(live_versions):
-            raise DeliveryFailed(CUSTOMER_KEY)
+            raise DeliveryFailed(CUSTOMER_KEY_MESSAGE)
         return join_mismatches(unresolved, flaw) if flaw else unresolved, True
 
-    def _fills_past(self, originals: Sequence[Original]) -> bool:
+    def _should_backfill(self, originals: Sequence[SourceVersion]) -> bool:
         """Return True to backfill versions older than the target's oldest one."""
         oldest_ms = wall_ms_of(originals[0].version.stamp) if originals else 0
         may_have_expired = oldest_ms < self._target.wall_ms() - EXPIRY_MIN_MS
@@ -295,14 +299,16 @@ class S3Sync:
         return is_requested or not may_have_expired
 
     def _classify_versions(
-        self, key: str, copies: Sequence[tuple[str, Copy]], originals: Sequence[Original]
+        self, key: str, copies: Sequence[tuple[str, TargetCopy]], originals: Sequence[SourceVersion]
     ) -> tuple[list[str], Mismatch | None]:
         """Return the source version id of each target version, and any unresolved mismatch.
 
         A version that the source lacks but that must be retained gets the placeholder `FOREIGN`.
         """
-        summaries = {original.id: original.known for original in originals}
-        live_labels = {_label(original) for original in originals if not original.version.deleted}
+        summaries = {original.id: original.summary for original in originals}
+        live_labels = {
+            _history_label(original) for original in originals if not original.version.deleted
+        }
         positions = (
             index
             for index, (label, _) in enumerate(copies)
@@ -318,7 +324,7 @@ class S3Sync:
                 continue
             summary = summaries.get(copy.id, NO_RECORD) if label else NO_RECORD
             # Removing a target version is a delete, even if the source's `null` was overwritten.
-            ruling, risk = guard.rule(key, copy, summary._replace(etag=None))
+            ruling, risk = guard.decide_overwrite(key, copy, summary._replace(etag=None))
             if ruling == "go" and label:
                 labels.append(label)
                 continue
@@ -333,22 +339,28 @@ class S3Sync:
                 if index + 2 < len(copies) and copy.stamp:
                     # The marker may have arrived after the next source version was written.
                     marker = marker._replace(stamp=copy.stamp + 1)
-                mismatch = mismatch._replace(at_risk=(copy, marker))
+                mismatch = mismatch._replace(copies_at_risk=(copy, marker))
             unresolved = join_mismatches(unresolved, mismatch)
         return labels, unresolved
 
     async def _apply_plan(
-        self, key: str, plan: VersionPlan, by_label: dict[str, Original], listing: Sequence[Listed]
+        self,
+        key: str,
+        plan: VersionPlan,
+        by_label: dict[str, SourceVersion],
+        listing: Sequence[ListingEntry],
     ) -> None:
         for label in plan.added:
             if label == MARKER:
-                await self._target.ask("DELETE", key)
+                await self._target.request("DELETE", key)
             elif not await self._add_version(by_label[label]):
                 return  # The plan is outdated, and might delete what it has not added again.
         for index in plan.removed:
-            await self._target.ask("DELETE", key, {"versionId": listing[index].id}, accept=(404,))
+            await self._target.request(
+                "DELETE", key, {"versionId": listing[index].id}, accept=(404,)
+            )
 
-    async def _shows_no_history(self, file: WantedFile, listing: Sequence[Listed]) -> bool:
+    async def _is_history_hidden(self, file: FileToSync, listing: Sequence[ListingEntry]) -> bool:
         """Return True if the target cannot list this file's versions.
 
         Some providers do not version directory keys. MinIO omits `a/b` if an object `a` exists.
@@ -365,21 +377,23 @@ class S3Sync:
         # Another sender may have stored the first version since the listing.
         return has_copy and not await self._list_versions(key)
 
-    async def _add_version(self, original: Original) -> bool:
+    async def _add_version(self, original: SourceVersion) -> bool:
         """Append a version on the target. Return False if the source no longer has it."""
-        loaded_original = await self.source.load(original)
-        if loaded_original.version.deleted or _label(loaded_original) != _label(original):
+        loaded_original = await self.source.load_version(original)
+        if loaded_original.version.deleted or _history_label(loaded_original) != _history_label(
+            original
+        ):
             return False
-        response = await self._put(loaded_original, {})
+        response = await self._upload_version(loaded_original, {})
         version_id = response.headers.get(b"x-amz-version-id", b"").decode("latin-1")
-        self._remember(
-            loaded_original.key, version_id, (label_of(loaded_original), loaded_original.sender)
+        self._cache_label(
+            loaded_original.key, version_id, (make_label(loaded_original), loaded_original.sender)
         )
         return True
 
-    async def _list_versions(self, key: str) -> list[Listed]:
+    async def _list_versions(self, key: str) -> list[ListingEntry]:
         """Return a file's versions on the target, oldest first."""
-        versions: list[Listed] = []
+        versions: list[ListingEntry] = []
         has_more = True
         # Some providers do not URL-encode these keys, and XML forbids most control characters.
         spellings = (key, re.sub(r"[\0-\x08\x0b\x0c\x0e-\x1f]", "\ufffd", key))
@@ -395,22 +409,26 @@ class S3Sync:
         versions.reverse()
         return sorted(versions, key=lambda entry: (entry.is_latest, entry.modified))
 
-    async def _describe(self, entry: Listed) -> tuple[str, Copy]:
+    async def _describe_version(self, entry: ListingEntry) -> tuple[str, TargetCopy]:
         """Return a target version's source version id and metadata, using HEAD unless cached."""
         if entry.is_marker:
-            return MARKER, describe_listed(entry, ("", ""), "")
+            return MARKER, describe_entry(entry, ("", ""), "")
         label = self.labels.get((entry.key, entry.id))
         if label is None:
-            head = await self._target.ask("HEAD", entry.key, {"versionId": entry.id})
-            label = (FOREIGN, "") if label_in(head) == MARKER else (label_in(head), sender_in(head))
-            self._remember(entry.key, entry.id, label)
-        return label[0], describe_listed(entry, label, self.source.sender)
+            head = await self._target.request("HEAD", entry.key, {"versionId": entry.id})
+            label = (
+                (FOREIGN, "")
+                if read_label(head) == MARKER
+                else (read_label(head), read_sender(head))
+            )
+            self._cache_label(entry.key, entry.id, label)
+        return label[0], describe_entry(entry, label, self.source.sender)
 
-    def _remember(self, key: str, version_id: str, label: tuple[str, str]) -> None:
+    def _cache_label(self, key: str, version_id: str, label: tuple[str, str]) -> None:
         if version_id and version_id != NULL:  # The version `null` can be replaced.
             self.labels[key, version_id] = label
 
-    async def _sync_tags(self, original: Original, query: dict[str, str]) -> Mismatch | None:
+    async def _sync_tags(self, original: SourceVersion, query: dict[str, str]) -> Mismatch | None:
         """Synchronize the tags of a target copy, and return any mismatch."""
         note = next((note for note in original.version.notes if note.name == TAGS), None)
         # A version's initial tags were uploaded with its content.
@@ -419,7 +437,7 @@ class S3Sync:
             return None
         tags = tags_of(original.version)
         writes = not self._is_dry_run
-        tag_state = await self.uploader.match_tags(original.key, query, tags, writes=writes)
+        tag_state = await self.uploader.sync_tags(original.key, query, tags, writes=writes)
         if tag_state == "lacking" and self.task != "follow":
             return Mismatch(
                 "partial",
@@ -430,7 +448,7 @@ class S3Sync:
         return None
 
 
-def _current_of(originals: Sequence[Original]) -> Original | None:
+def _find_current(originals: Sequence[SourceVersion]) -> SourceVersion | None:
     live_versions = [original for original in originals if not original.version.deleted]
     return (
         live_versions[-1]
@@ -439,19 +457,21 @@ def _current_of(originals: Sequence[Original]) -> Original | None:
     )
 
 
-def _known_of(originals: Sequence[Original], current: Original | None) -> KnownState:
+def _summarize_source(
+    originals: Sequence[SourceVersion], current: SourceVersion | None
+) -> SourceSummary:
     """Summarize a file's source records for comparison with the target's current version."""
     summary = max(
-        (original.known for original in originals),
+        (original.summary for original in originals),
         key=lambda candidate: candidate.stamp or 0,
         default=NO_RECORD,
     )
     return summary._replace(etag=None if current is None else current.version.etag)
 
 
-def _label(original: Original) -> str:
-    return MARKER if is_delete_marker(original.version) else label_of(original)
+def _history_label(original: SourceVersion) -> str:
+    return MARKER if is_delete_marker(original.version) else make_label(original)
 
 
-def _summary(original: Original | None) -> object:
-    return original and (label_of(original), tags_of(original.version))
+def _fingerprint(original: SourceVersion | None) -> object:
+    return original and (make_label(original), tags_of(original.version))

@@ -14,7 +14,7 @@ from dynamo.kernel.storage.bucket_table import BucketTable
 
 
 @attrs.frozen
-class CopiedDeletes:
+class MirrorTombstonePolicy:
     buckets: BucketTable
 
     def needs_tombstone(self, bucket_id: bytes, key: bytes, tombstone: Record, now_ms: int) -> bool:

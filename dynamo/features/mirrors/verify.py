@@ -7,20 +7,20 @@ from typing import Literal, NamedTuple
 import attrs
 
 from dynamo.features.mirrors.mismatches import Mismatch
-from dynamo.features.mirrors.paired_listing import read_page
-from dynamo.features.mirrors.read_copies import ContentCheck
+from dynamo.features.mirrors.paired_listing import read_paired_page
+from dynamo.features.mirrors.read_copies import ContentComparer
 from dynamo.features.mirrors.replicator import Replicator
 from dynamo.features.mirrors.source_bucket import SourceBucket, SyncTask
 
 Depth = Literal["listing", "headers", "content"]
 """Verification depth. Each level includes the previous ones."""
 
-_UNNAMABLE = Mismatch(
+_INVALID_KEY = Mismatch(
     "extra", reason="This name is invalid on the source. Delete it on the target."
 )
 
 
-class Verified(NamedTuple):
+class VerificationPage(NamedTuple):
     files: int
     mismatches: dict[str, Mismatch]
 
@@ -33,21 +33,25 @@ class Verified(NamedTuple):
 
 async def verify_page(
     replicator: Replicator, after: str, depth: Depth, *, repairs: bool
-) -> Verified:
+) -> VerificationPage:
     """Compare the next page of source and target files after the key `after`."""
-    page = await read_page(replicator, after)
-    guard = await replicator.make_guard(await replicator.stored.load_findings())
+    page = await read_paired_page(replicator, after)
+    guard = await replicator.make_guard(await replicator.state_store.load_findings())
     guard = attrs.evolve(guard, is_repair=repairs)
     is_quick = depth == "listing" and not repairs
     files = [
-        pair.wanted(key, is_missed=True)
+        pair.make_file(key, is_missed=True)
         for key, pair in page.files.items()
         if depth != "listing" or pair.may_differ(guard, replicator.target.wall_ms())
     ]
-    comparer = ContentCheck(
+    comparer = ContentComparer(
         SourceBucket(replicator.coordinator, replicator.bucket), replicator.target
     )
     task: SyncTask = "repair" if repairs else "audit" if is_quick else "compare"
-    mismatches = await replicator.copy(files, task, guard, comparer if depth == "content" else None)
-    mismatches |= dict.fromkeys(page.unnamable, _UNNAMABLE)
-    return Verified(len(page.files) + len(page.unnamable), mismatches, comparer.unread, page.next)
+    mismatches = await replicator.sync_files(
+        files, task, guard, comparer if depth == "content" else None
+    )
+    mismatches |= dict.fromkeys(page.invalid_keys, _INVALID_KEY)
+    return VerificationPage(
+        len(page.files) + len(page.invalid_keys), mismatches, comparer.unread, page.next
+    )

@@ -23,20 +23,20 @@ STALLED_HEARTBEATS = 3
 
 
 @attrs.define(eq=False)
-class Child(ProcessProtocol):
+class WorkerProcess(ProcessProtocol):
     """One worker process. `on_change` is called when it reports a change or exits."""
 
     index: int
     relay: LogRelay
-    on_change: Callable[[Child], None]
+    on_change: Callable[[WorkerProcess], None]
 
     status: supervisor_messages.ProcessStatus | None = None
     """The last status, None until the member has started."""
 
     refusal: str = ""
-    left: supervisor_messages.Left | None = None
+    left_report: supervisor_messages.Left | None = None
 
-    end: str = ""
+    exit_description: str = ""
     """A description of how the process exited, or "" while it runs."""
 
     is_closed: bool = False
@@ -48,14 +48,14 @@ class Child(ProcessProtocol):
     missed_heartbeats: int = 0
     """Heartbeat intervals since the last report."""
 
-    _orders: dict[type[supervisor_messages.Order], supervisor_messages.Order] = attrs.field(
+    _last_commands: dict[type[supervisor_messages.Order], supervisor_messages.Order] = attrs.field(
         factory=dict
     )
     """The last command sent, by type."""
 
     _frames: supervisor_codec.FrameReader = attrs.field(factory=supervisor_codec.FrameReader)
     _process: Any = None
-    _takes_orders: bool = True
+    _accepts_commands: bool = True
 
     def spawn(self, reactor: Any, handles: Iterable[int]) -> None:
         """Spawn the worker with these inherited descriptors. It then waits for `Start`."""
@@ -76,20 +76,22 @@ class Child(ProcessProtocol):
         self._process = reactor.spawnProcess(self, argv[0], argv, environment, childFDs=pipes)
 
     @property
-    def is_still(self) -> bool:
+    def is_stalled(self) -> bool:
         """True if the process is unresponsive, for example blocked on disk I/O."""
         return self.missed_heartbeats >= STALLED_HEARTBEATS
 
     @property
     def is_serving(self) -> bool:
         """True if the member has started, and is neither stopping nor stalled."""
-        is_ending = self.is_closed or self.has_order(supervisor_messages.Retire())
-        return self.status is not None and not (is_ending or self.is_still or self.left or self.end)
+        is_ending = self.is_closed or self.has_command(supervisor_messages.Retire())
+        return self.status is not None and not (
+            is_ending or self.is_stalled or self.left_report or self.exit_description
+        )
 
     @property
     def has_lanes(self) -> bool:
         """True if the process has been assigned listening sockets."""
-        command = self._orders.get(supervisor_messages.Listen)
+        command = self._last_commands.get(supervisor_messages.Listen)
         return isinstance(command, supervisor_messages.Listen) and bool(command.lanes)
 
     @property
@@ -98,18 +100,18 @@ class Child(ProcessProtocol):
         return self.is_serving and self.status is not None and self.status.why_not_ready is None
 
     @property
-    def has_begun(self) -> bool:
+    def was_started(self) -> bool:
         """True once the process was told to start."""
-        return supervisor_messages.Start in self._orders
+        return supervisor_messages.Start in self._last_commands
 
-    def has_order(self, command: supervisor_messages.Order) -> bool:
+    def has_command(self, command: supervisor_messages.Order) -> bool:
         """Return True if this is the last command of its type that was sent."""
-        return self._orders.get(type(command)) == command
+        return self._last_commands.get(type(command)) == command
 
-    def order(self, command: supervisor_messages.Order) -> None:
+    def send_command(self, command: supervisor_messages.Order) -> None:
         """Send a command, unless it repeats the last one of its type."""
-        if self._takes_orders and not (self.has_order(command) or self.end):
-            self._orders[type(command)] = command
+        if self._accepts_commands and not (self.has_command(command) or self.exit_description):
+            self._last_commands[type(command)] = command
             self._process.writeToChild(
                 supervisor_messages.ORDERS, supervisor_codec.frame(supervisor_codec.encode(command))
             )
@@ -123,7 +125,7 @@ class Child(ProcessProtocol):
         if childFD != supervisor_messages.REPORTS:
             self.relay.feed(self.index, data)
             return
-        has_changed = self.is_still
+        has_changed = self.is_stalled
         self.missed_heartbeats = 0
         for report in map(supervisor_codec.decode, self._frames.feed(data)):
             has_changed |= not isinstance(report, supervisor_messages.Present)
@@ -132,7 +134,7 @@ class Child(ProcessProtocol):
             elif isinstance(report, supervisor_messages.CannotStart):
                 self.refusal = report.why
             elif isinstance(report, supervisor_messages.Left):
-                self.left = report
+                self.left_report = report
             elif isinstance(report, supervisor_messages.Closed):
                 self.is_closed = True
             elif isinstance(report, supervisor_messages.Finished):
@@ -142,12 +144,14 @@ class Child(ProcessProtocol):
 
     def childConnectionLost(self, childFD: int) -> None:
         if childFD == supervisor_messages.ORDERS:  # The process is about to exit.
-            self._takes_orders = False
+            self._accepts_commands = False
 
     def processEnded(self, reason: Failure) -> None:
         self.relay.feed(self.index, b"\n")
         exit_status: Any = reason.value
-        self.end = f"with status {exit_status.exitCode}"
+        self.exit_description = f"with status {exit_status.exitCode}"
         if exit_status.signal:
-            self.end = f"by signal {exit_status.signal} ({signal.strsignal(exit_status.signal)})"
+            self.exit_description = (
+                f"by signal {exit_status.signal} ({signal.strsignal(exit_status.signal)})"
+            )
         self.on_change(self)

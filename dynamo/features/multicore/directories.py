@@ -15,7 +15,7 @@ from dynamo.config.member_settings import member_directory
 from dynamo.features.multicore.directory_marker import OTHER_PARTS
 from dynamo.kernel.hosts import PROCESSES_MAX
 from dynamo.kernel.storage.disk.quarantine import (
-    DAMAGED,
+    DAMAGED_PREFIX,
     LOST_FILES,
     QUARANTINE,
     UNCLAIMED,
@@ -26,7 +26,7 @@ from dynamo.runtime.paths import exists, has_entries, is_dir, list_matching
 HANDED_OVER = "handed_over"
 """Marker file for a directory that is due for deletion. It is deleted last."""
 
-KEPT = "removed"
+PRESERVED_PREFIX = "removed"
 """Name prefix of subdirectories that preserve the data of removed members."""
 
 _FOLDERS = ("chunks", "store")
@@ -34,7 +34,7 @@ _PARTS = (*_FOLDERS, "members", "members.new", OTHER_PARTS)
 """Everything that a secondary process stores in its directory."""
 
 
-def find_used(data_dir: Path) -> set[int]:
+def find_used_indexes(data_dir: Path) -> set[int]:
     """Return the indexes of the secondary processes that may have data in the host's directory."""
     folders = {index: member_directory(data_dir, index) for index in range(1, PROCESSES_MAX)}
     return {
@@ -62,12 +62,12 @@ def delete(folder: Path) -> Path | None:
     Quarantined data was not transferred, so it is kept. Return its directory, if any.
     """
     mark_handed_over(folder)
-    damaged_stores = list_matching(folder / "store", f"{DAMAGED}*")
+    damaged_stores = list_matching(folder / "store", f"{DAMAGED_PREFIX}*")
     quarantined_paths = [store for store in damaged_stores if exists(store / LOST_FILES)]
     quarantined_paths += filter(
         has_entries, [folder / "chunks" / name for name in (UNCLAIMED, QUARANTINE)]
     )
-    preserved_dir = _make_kept(folder) if quarantined_paths else None
+    preserved_dir = _make_preserved_dir(folder) if quarantined_paths else None
     for path in quarantined_paths:
         assert preserved_dir is not None
         (preserved_dir / path.parent.name).mkdir(exist_ok=True)
@@ -87,15 +87,17 @@ def delete(folder: Path) -> Path | None:
     return preserved_dir
 
 
-def _make_kept(folder: Path) -> Path:
-    preserved_dir = next(path for n in count(1) if not exists(path := folder / f"{KEPT}-{n}"))
+def _make_preserved_dir(folder: Path) -> Path:
+    preserved_dir = next(
+        path for n in count(1) if not exists(path := folder / f"{PRESERVED_PREFIX}-{n}")
+    )
     preserved_dir.mkdir()
     return preserved_dir
 
 
 def set_aside(folder: Path) -> Path:
     """Move a removed member's data into a new subdirectory, and return that path."""
-    preserved_dir = _make_kept(folder)
+    preserved_dir = _make_preserved_dir(folder)
     for part in _PARTS:
         with suppress(FileNotFoundError):
             (folder / part).rename(preserved_dir / part)

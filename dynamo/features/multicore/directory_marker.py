@@ -20,14 +20,16 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.runtime.atomic_file import replace_file
 from dynamo.runtime.locks import Lock
-from dynamo.runtime.paths import ABSENT
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.paths import ABSENT_ERRORS
+from dynamo.runtime.worker_threads import Executor
 
 OTHER_PARTS = "other_parts"
 """The marker file. It lists the members whose files have no other replica, one per line."""
 
 
-def maintain_marker(config: Config, view: Membership, buckets: BucketTable, in_thread: Run) -> None:
+def maintain_marker(
+    config: Config, view: Membership, buckets: BucketTable, in_thread: Executor
+) -> None:
     """Write this process's marker file, and update it when the ring or a bucket changes."""
 
     def read_state() -> tuple[Layout, bool]:
@@ -79,7 +81,7 @@ def _read_marker(folder: Path) -> list[str] | None:
     """Return the names in a marker file, or None if it is unreadable."""
     try:
         return (folder / OTHER_PARTS).read_bytes().decode(errors="replace").splitlines()
-    except ABSENT:
+    except ABSENT_ERRORS:
         return []
     except OSError:
         return None

@@ -9,15 +9,15 @@ import attrs
 import msgspec
 from twisted.internet.defer import Deferred
 
-from dynamo.features.multicore.processes import OwnProcesses
+from dynamo.features.multicore.processes import LocalProcesses
 from dynamo.kernel.hosts import index_of
 from dynamo.log import make_logger
-from dynamo.ops.problems.rules.cluster_rules import urgency
-from dynamo.ops.problems.rules.snapshot import FailureTolerance, Found, Partitions, Problem
+from dynamo.ops.problems.rules.cluster_rules import urgency_key
+from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, Problem, TimedProblem
 from dynamo.ops.problems.self_check import SelfCheck
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
-OF_ONE_PROCESS = frozenset(
+PER_PROCESS_CODES = frozenset(
     (
         "disk_fails",
         "folders_missing",
@@ -31,7 +31,7 @@ OF_ONE_PROCESS = frozenset(
 )
 """Problems that are reported separately for each process."""
 
-OF_ANY_PROCESS = frozenset(
+PER_HOST_CODES = frozenset(
     (
         "disk_hangs",
         "disk_slow",
@@ -69,11 +69,11 @@ log = make_logger()
 class HostProblems:
     """The problems of all processes of this host, the worst first."""
 
-    processes: OwnProcesses
+    processes: LocalProcesses
     check: SelfCheck
 
-    _peer_problems: dict[str, list[Found]] = attrs.field(factory=dict)
-    _asked_at: float = -inf
+    _peer_problems: dict[str, list[TimedProblem]] = attrs.field(factory=dict)
+    _fetched_at: float = -inf
 
     def __attrs_post_init__(self) -> None:
         self.processes.topics["problems"] = self._encode_local_problems
@@ -81,32 +81,33 @@ class HostProblems:
     async def refresh(self, *, is_local: bool = False) -> None:
         """Fetch the other processes' problems and, unless `is_local`, survey cluster redundancy."""
         surveys = [] if is_local else [self.check.redundancy.refresh()]
-        await all_results([self._ask_processes(), *surveys])
+        await gather_results([self._fetch_peer_problems(), *surveys])
 
-    async def _ask_processes(self) -> None:
-        self._asked_at = self.processes.clock.seconds()
-        responses = await self.processes.ask_others("problems")
+    async def _fetch_peer_problems(self) -> None:
+        self._fetched_at = self.processes.clock.seconds()
+        responses = await self.processes.query_others("problems")
         self._peer_problems = {
-            name: msgspec.json.decode(body, type=list[Found]) for name, body in responses.items()
+            name: msgspec.json.decode(body, type=list[TimedProblem])
+            for name, body in responses.items()
         }
 
-    def latest(self) -> list[Found]:
+    def latest(self) -> list[TimedProblem]:
         """Return the cached problems, and refresh them in the background if they are stale."""
-        age = self.processes.clock.seconds() - self._asked_at
+        age = self.processes.clock.seconds() - self._fetched_at
         if age >= STALE_S:
             self._peer_problems = {}
         if age >= REFRESH_S:
             self.check.redundancy.refresh_soon()
-            Deferred.fromCoroutine(self._ask_processes()).addErrback(
+            Deferred.fromCoroutine(self._fetch_peer_problems()).addErrback(
                 lambda failure: log.failure(
                     "Failed to collect problems from the other processes", failure
                 )
             )
         if not self._peer_problems:
             return self.check.problems()
-        by_process = {**self._peer_problems, self.processes.me: self.check.problems()}
+        by_process = {**self._peer_problems, self.processes.process_name: self.check.problems()}
         merged = merge_problems(by_process[name] for name in sorted(by_process, key=index_of))
-        return sorted(merged, key=lambda timed_problem: urgency(timed_problem[0]))
+        return sorted(merged, key=lambda timed_problem: urgency_key(timed_problem[0]))
 
     def partitions(self) -> Partitions:
         """Return the numbers of healthy, degraded and unavailable partitions."""
@@ -119,22 +120,22 @@ class HostProblems:
         local_problems = [
             timed_problem
             for timed_problem in self.check.problems()
-            if is_unknown_to_others(timed_problem[0])
+            if is_process_local(timed_problem[0])
         ]
         return msgspec.json.encode(local_problems)
 
 
-def is_unknown_to_others(problem: Problem) -> bool:
+def is_process_local(problem: Problem) -> bool:
     """Return True if a problem may be visible only to the process that detected it."""
-    return problem.code in OF_ONE_PROCESS or problem.code in OF_ANY_PROCESS
+    return problem.code in PER_PROCESS_CODES or problem.code in PER_HOST_CODES
 
 
-def merge_problems(by_process: Iterable[Iterable[Found]]) -> list[Found]:
+def merge_problems(by_process: Iterable[Iterable[TimedProblem]]) -> list[TimedProblem]:
     """Deduplicate problems across processes, keeping the first message and earliest start time."""
-    merged: dict[tuple[str, ...], Found] = {}
+    merged: dict[tuple[str, ...], TimedProblem] = {}
     for problems in by_process:
         for problem, since in problems:
-            wording = (problem.says, problem.means) if problem.code in OF_ONE_PROCESS else ()
+            wording = (problem.says, problem.means) if problem.code in PER_PROCESS_CODES else ()
             key = (problem.code, problem.about, *wording)
             first_problem, first_since = merged.get(key, (problem, since))
             merged[key] = first_problem, min(first_since, since)

@@ -14,12 +14,12 @@ import attrs
 from twisted.logger import LogLevel
 
 from dynamo.bounds import BoundedMap
-from dynamo.ops.events.deduplication import without_measures
+from dynamo.ops.events.deduplication import strip_quantities
 
-REPEATED_S = 30.0
+REPEAT_WINDOW_S = 30.0
 """Window in which identical messages from different processes are suppressed."""
 
-REMEMBERED_MAX = 1000
+RECENT_MESSAGES_MAX = 1000
 LINE_BYTES_MAX = 1024 * 1024
 """Length at which an unterminated line is split."""
 
@@ -40,29 +40,29 @@ class LogRelay:
     def __init__(self, publish: Callable[[Any], object], wall_clock: Callable[[], float]) -> None:
         self._publish = publish
         self._wall_clock = wall_clock
-        self._unfinished: dict[int, bytes] = {}
-        self._recent = BoundedMap[str, tuple[int, float]](REMEMBERED_MAX)
+        self._partial_lines: dict[int, bytes] = {}
+        self._recent = BoundedMap[str, tuple[int, float]](RECENT_MESSAGES_MAX)
         """The process index and time of each recent message."""
-        self.least = LogLevel.debug
+        self.min_level = LogLevel.debug
         """The minimum log level to relay."""
 
     def feed(self, index: int, data: bytes) -> None:
         """Buffer a worker's output, and log each complete line."""
-        *lines, partial_line = (self._unfinished.pop(index, b"") + data).split(b"\n")
+        *lines, partial_line = (self._partial_lines.pop(index, b"") + data).split(b"\n")
         if len(partial_line) > LINE_BYTES_MAX:
             lines.append(partial_line)
         else:
-            self._unfinished[index] = partial_line
+            self._partial_lines[index] = partial_line
         for line in filter(None, lines):
-            event = self._read(line)
+            event = self._parse_line(line)
             level = event["log_level"]
             if level >= LogLevel.error or (
-                level >= self.least and not self._is_repeated(index, event)
+                level >= self.min_level and not self._check_repeated(index, event)
             ):
                 log_format = "[process {process}] {log_message}"
                 self._publish({**event, "log_format": log_format, "process": index + 1})
 
-    def _read(self, line: bytes) -> dict[str, Any]:
+    def _parse_line(self, line: bytes) -> dict[str, Any]:
         try:
             record = json.loads(line)
             event = {
@@ -85,13 +85,13 @@ class LogRelay:
             event["log_failure"] = _Traceback(record["traceback"])
         return event
 
-    def _is_repeated(self, index: int, event: dict[str, Any]) -> bool:
+    def _check_repeated(self, index: int, event: dict[str, Any]) -> bool:
         """Return True if another process just logged the same message, as with cluster events."""
         # Ignore the cause, such as the reporting peer, which differs between processes.
-        message = without_measures(event["log_message"].removesuffix(str(event.get("cause", ""))))
+        message = strip_quantities(event["log_message"].removesuffix(str(event.get("cause", ""))))
         now = event["log_time"]
         first_index, logged_at = self._recent.get(message, (index, now))
-        if first_index != index and abs(now - logged_at) < REPEATED_S:
+        if first_index != index and abs(now - logged_at) < REPEAT_WINDOW_S:
             return True
         self._recent[message] = index, now
         return False

@@ -71,7 +71,7 @@ class SupervisedNode(Protocol):
         """Shut down the node."""
 
 
-class Member:
+class SupervisedMember:
     """Connects a node to the supervisor. `link` may already hold part of the next command."""
 
     def __init__(
@@ -81,10 +81,10 @@ class Member:
         self._config = node.config
         self._reactor = reactor
         self._link = link
-        self._usual_port = member_config(start.host.config, start.index).listen.cluster.port
+        self._default_port = member_config(start.host.config, start.index).listen.cluster.port
         self._may_stop: Deferred[None] = Deferred()
         self._timer = Repeater(reactor, self._poll_status)
-        self._pause_s = POLL_S
+        self._poll_interval_s = POLL_S
         self._is_stopping = self._is_retiring = False
         self._token = start.token
         self._handles = dict(start.lanes)
@@ -102,11 +102,11 @@ class Member:
                 self._report_left(error.layout, error.records, has_handed_over=False)
                 os._exit(0)
             self._link.refuse_start(str(error))
-        if self._config.listen.cluster.port != self._usual_port:
+        if self._config.listen.cluster.port != self._default_port:
             log.warn(
                 "Port {usual} is in use, so this process serves other nodes on {address}. A "
                 "firewall must let them reach it, by TCP and UDP.",
-                usual=self._usual_port,
+                usual=self._default_port,
                 address=self._config.listen.cluster,
             )
         ProcessReader(reactor, self, "orders", supervisor_messages.ORDERS)
@@ -119,18 +119,18 @@ class Member:
         )
         node.kernel.cluster.view.watch_ring(self._ring_changed)
         self._ring_changed()
-        node.self_check.on_look = self._report_status
+        node.self_check.on_check = self._report_status
         self._report_now()
 
     def childDataReceived(self, name: str, data: bytes) -> None:
         """Decode and execute supervisor commands. Called by `ProcessReader`."""
         for command in self._link.feed(data):
-            self.obey(command)
+            self.handle_command(command)
 
     def childConnectionLost(self, name: str, reason: object) -> None:
         """Do nothing: the OS terminates this process when the supervisor exits."""
 
-    def obey(self, command: supervisor_messages.Order) -> None:
+    def handle_command(self, command: supervisor_messages.Order) -> None:
         """Execute a supervisor command."""
         if isinstance(command, supervisor_messages.LogFault):
             logging.record_relay_error(command.why)
@@ -139,8 +139,8 @@ class Member:
         elif isinstance(command, supervisor_messages.Stop):
             self._may_stop.callback(None)
         elif isinstance(command, supervisor_messages.DiskNews):
-            self._node.kernel.env.disks.listed = command.listed
-            self._steer_requests()
+            self._node.kernel.env.disks.entries = command.listed
+            self._update_routing()
         elif isinstance(command, supervisor_messages.Retire):
             self._retire()
         elif isinstance(command, supervisor_messages.Listen):
@@ -157,25 +157,27 @@ class Member:
         except CannotListenError as error:
             self._link.refuse_start(str(error))
         self._report_now()
-        self._steer_requests()
+        self._update_routing()
 
-    def _steer_requests(self) -> None:
+    def _update_routing(self) -> None:
         """Route requests away from processes with failing disks, which may stall."""
         if self._sender is not None:
             host = self._config.node.host
-            disks = self._node.kernel.env.disks.listed
-            self._sender.failing = {member_name(host, disk.index) for disk in disks if disk.fault}
-            self._sender.keeps_clients = self._node.client_ports.is_open
+            disks = self._node.kernel.env.disks.entries
+            self._sender.failing_processes = {
+                member_name(host, disk.index) for disk in disks if disk.fault
+            }
+            self._sender.allows_keep_alive = self._node.client_ports.is_open
 
     def _ring_changed(self) -> None:
-        self._pause_s = POLL_S
+        self._poll_interval_s = POLL_S
         self._timer.wake()
 
     async def _poll_status(self) -> float | None:
-        return self._send_status(self._node.self_check.why_not_ready())
+        return self._send_status(self._node.self_check.readiness_problem())
 
     def _report_now(self) -> None:
-        self._report_status(self._node.self_check.why_not_ready())
+        self._report_status(self._node.self_check.readiness_problem())
 
     def _report_status(self, problem: Problem | None) -> None:
         if (delay_s := self._send_status(problem)) is not None:
@@ -189,11 +191,13 @@ class Member:
         port = self._config.listen.cluster.port
         layout = node.kernel.storage.layout_store.layout
         is_open = node.client_ports.is_open
-        in_ring = self._find_in_ring(layout)
+        in_ring = self._find_ring_indexes(layout)
         disks = self._find_disks(layout)
         self._link.report(supervisor_messages.ProcessStatus(problem, is_open, port, in_ring, disks))
-        self._pause_s = POLL_S if problem is None else min(self._pause_s * 1.05, POLL_MAX_S)
-        return None if problem is None else self._pause_s
+        self._poll_interval_s = (
+            POLL_S if problem is None else min(self._poll_interval_s * 1.05, POLL_MAX_S)
+        )
+        return None if problem is None else self._poll_interval_s
 
     def _start_forwarding(self) -> None:
         """Start forwarding requests to and from the other processes of this host."""
@@ -210,11 +214,11 @@ class Member:
             node.kernel.cluster.view, node.kernel.storage.buckets, config.replication.n
         )
         self._sender = RequestSender(sites, s3 or None, finder, self._token, reactor)
-        self._steer_requests()
+        self._update_routing()
         for site in sites:
-            site.front = self._sender.serve
+            site.interceptor = self._sender.serve
 
-    def _find_in_ring(self, layout: Layout) -> frozenset[int]:
+    def _find_ring_indexes(self, layout: Layout) -> frozenset[int]:
         names = layout.names()
         host = self._config.node.host
         return frozenset(index_of(name) for name in names if host_of(name) == host)
@@ -232,7 +236,7 @@ class Member:
         is_empty = records.is_empty() and not records.hints.has_any()
         # Set-aside files are never handed over.
         may_delete = (has_handed_over or is_empty) and not set_aside.has_rows(records.engine.view())
-        report = supervisor_messages.Left(may_delete, 0 in self._find_in_ring(layout))
+        report = supervisor_messages.Left(may_delete, 0 in self._find_ring_indexes(layout))
         if report.has_handed_over and report.is_host_in_ring and self._config.node.process:
             with suppress(OSError):  # The marker matters only if the host is killed meanwhile.
                 mark_handed_over(self._config.node.data_dir)
@@ -252,7 +256,7 @@ class Member:
         if not (self._is_retiring or self._is_stopping):
             self._is_retiring = True
             # Without per-disk processes, only workers without clients exit individually.
-            has_disks = bool(self._node.kernel.env.disks.listed)
+            has_disks = bool(self._node.kernel.env.disks.entries)
             ports.close()
             drained = Deferred.fromCoroutine(ports.drain(DRAIN_S if has_disks else 0.0))
             drained.addCallback(lambda _: self._is_stopping or self._reactor.stop())

@@ -26,7 +26,7 @@ Handles = Mapping[tuple[str, int], Sequence[int]]
 """The descriptors of the `SO_REUSEPORT` sockets, by listen address."""
 
 
-class Lanes:
+class SharedListeners:
     """`count` `SO_REUSEPORT` sockets per port, which refuse connections until a worker listens."""
 
     def __init__(self, count: int) -> None:
@@ -36,34 +36,34 @@ class Lanes:
 
     def add_port(self, address: Address) -> None:
         """Bind `count` sockets to an address. Raise `OSError` if it is in use."""
-        self._sockets.append(_claim(address))
+        self._sockets.append(_reserve_port(address))
         handles = self.handles[address] = []
         for _ in range(self.count):
-            self._sockets.append(sock := _socket(address))
+            self._sockets.append(sock := _make_socket(address))
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             sock.bind(address)
             sock.setblocking(False)
             handles.append(sock.fileno())
 
-    def shut(self) -> None:
+    def refuse_connections(self) -> None:
         """Refuse connections until a worker listens again, even if a hung one holds the sockets."""
         for sock in self._sockets:
             if sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
                 sock.shutdown(socket.SHUT_RD)
 
     def close(self) -> None:
-        self.shut()
+        self.refuse_connections()
         while self._sockets:
             self._sockets.pop().close()
 
 
-def _claim(address: Address) -> socket.socket:
+def _reserve_port(address: Address) -> socket.socket:
     """Reserve a port with a non-listening socket. Raise `OSError` if it is in use.
 
     Any process of this user could join the port with `SO_REUSEPORT`. Nodes first bind without that
     option, and this socket makes that fail even while no worker is listening.
     """
-    holder = _socket(address)
+    holder = _make_socket(address)
     try:
         holder.bind(address)
         # Linux checks for conflicts only after a listen(). The port stays bound.
@@ -110,7 +110,7 @@ def listen_on_lanes(
     return lane_ports
 
 
-def _socket(address: tuple[str, int]) -> socket.socket:
+def _make_socket(address: tuple[str, int]) -> socket.socket:
     sock = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     return sock

@@ -23,19 +23,19 @@ from dynamo.kernel.replica.fan_out import gather_replies
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
 from dynamo.ops.processes import HostProcesses
 
-OF_CLUSTER = (b"dynamo_bucket_", b"dynamo_redundancy_")
+CLUSTER_METRIC_PREFIXES = (b"dynamo_bucket_", b"dynamo_redundancy_")
 """Prefixes of cluster-wide metrics, which only one process reports."""
 
 TIMEOUT_S = 1.5
 """Timeout for requests to the other processes of this host."""
 
-ORDER_TRIES = 3
-ORDER_PAUSE_S = 0.25
+COMMAND_ATTEMPTS = 3
+COMMAND_RETRY_S = 0.25
 """Attempts and retry delay for a command. Stale gossip can briefly mark a process as dead, which
 fails requests to it."""
 
 
-class OwnProcesses(HostProcesses):
+class LocalProcesses(HostProcesses):
     """The processes of this host, addressed by member name."""
 
     def __init__(self, view: Membership, identity: NodeIdentity, clock: Any) -> None:
@@ -45,69 +45,75 @@ class OwnProcesses(HostProcesses):
         self.clock = clock
 
     def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Deferred[PeerReply]]]:
-        return {HostQuestion: lambda request: Deferred.fromCoroutine(self._reply(request))}
+        return {HostQuestion: lambda request: Deferred.fromCoroutine(self._handle_query(request))}
 
-    async def _reply(self, request: HostQuestion) -> PeerReply:
+    async def _handle_query(self, request: HostQuestion) -> PeerReply:
         if request.topic not in self.topics:
             raise BadRequest(
-                "bad_topic", f"{self.me} does not support the topic {request.topic!r}."
+                "bad_topic", f"{self.process_name} does not support the topic {request.topic!r}."
             )
         return HostAnswer(await self.topics[request.topic](request.argument))
 
-    async def ask_others(self, topic: str, argument: str = "") -> dict[str, bytes]:
-        return await self._ask(self._others().values(), topic, argument)
+    async def query_others(self, topic: str, argument: str = "") -> dict[str, bytes]:
+        return await self._query(self._other_processes().values(), topic, argument)
 
-    async def ask_all(self, topic: str, argument: str = "") -> dict[str, bytes]:
-        local_response = await super().ask_all(topic, argument)
-        return _in_order(local_response | await self.ask_others(topic, argument))
+    async def query_all(self, topic: str, argument: str = "") -> dict[str, bytes]:
+        local_response = await super().query_all(topic, argument)
+        return _sort_by_process(local_response | await self.query_others(topic, argument))
 
-    async def order_all(self, topic: str, argument: str) -> tuple[dict[str, bytes], set[str]]:
-        recipients = self._others()
-        responses = await self.ask_all(topic, argument)
-        for _ in range(ORDER_TRIES - 1):
+    async def command_all(self, topic: str, argument: str) -> tuple[dict[str, bytes], set[str]]:
+        recipients = self._other_processes()
+        responses = await self.query_all(topic, argument)
+        for _ in range(COMMAND_ATTEMPTS - 1):
             if recipients.keys() <= responses.keys():
                 break
-            await deferLater(self.clock, ORDER_PAUSE_S)
-            recipients |= self._others()
+            await deferLater(self.clock, COMMAND_RETRY_S)
+            recipients |= self._other_processes()
             unresponsive = [peer for name, peer in recipients.items() if name not in responses]
-            responses |= await self._ask(unresponsive, topic, argument)
-        return _in_order(responses), recipients.keys() - responses.keys()
+            responses |= await self._query(unresponsive, topic, argument)
+        return _sort_by_process(responses), recipients.keys() - responses.keys()
 
-    async def ask_oldest_process(self, topic: str, argument: str = "") -> bytes:
-        peers = self._others()
-        oldest_name = min((self.me, *peers), key=lambda name: (self._started(name), index_of(name)))
-        responses = await self._ask(
+    async def query_oldest(self, topic: str, argument: str = "") -> bytes:
+        peers = self._other_processes()
+        oldest_name = min(
+            (self.process_name, *peers), key=lambda name: (self._start_time(name), index_of(name))
+        )
+        responses = await self._query(
             [peers[oldest_name]] if oldest_name in peers else (), topic, argument
         )
         return responses.get(oldest_name) or await self.topics[topic](argument)
 
     async def metrics_page(self) -> bytes:
-        names = (self.me, *self._view.layout.names())
-        if any(index_of(name) and host_of(name) == host_of(self.me) for name in names):
-            return join_pages(await self.ask_all("metrics"), self.me)
+        names = (self.process_name, *self._view.layout.names())
+        if any(index_of(name) and host_of(name) == host_of(self.process_name) for name in names):
+            return join_pages(await self.query_all("metrics"), self.process_name)
         return await super().metrics_page()
 
-    def _others(self) -> dict[str, Replica]:
+    def _other_processes(self) -> dict[str, Replica]:
         """Return the other processes that are up."""
         peers = self._view.peers.by_name.items()
-        host = host_of(self.me)
+        host = host_of(self.process_name)
         return {
             name: peer.replica
             for name, peer in peers
-            if host_of(name) == host and peer.health.is_asked
+            if host_of(name) == host and peer.health.receives_requests
         }
 
-    def _started(self, name: str) -> float:
-        info = self._identity.info(name) if name == self.me else self._view.peers.by_name[name].info
+    def _start_time(self, name: str) -> float:
+        info = (
+            self._identity.info(name)
+            if name == self.process_name
+            else self._view.peers.by_name[name].info
+        )
         return inf if info is None else info.started
 
-    async def _ask(self, peers: Iterable[Replica], topic: str, argument: str) -> dict[str, bytes]:
+    async def _query(self, peers: Iterable[Replica], topic: str, argument: str) -> dict[str, bytes]:
         calls = {peer.name: peer.call(HostQuestion(topic, argument)) for peer in peers}
         replies, _ = await gather_replies(self.clock, calls, TIMEOUT_S)
         return {name: reply.body for name, reply in replies.items()}
 
 
-def _in_order(responses: dict[str, bytes]) -> dict[str, bytes]:
+def _sort_by_process(responses: dict[str, bytes]) -> dict[str, bytes]:
     return {name: responses[name] for name in sorted(responses, key=index_of)}
 
 
@@ -125,7 +131,7 @@ def join_pages(pages: Mapping[str, bytes], local_name: str) -> bytes:
             lines = families.setdefault(
                 help_line.partition(b" ")[0], [b"# HELP " + help_line, type_line]
             )
-            if not help_line.startswith(OF_CLUSTER):
+            if not help_line.startswith(CLUSTER_METRIC_PREFIXES):
                 lines += (_add_label(sample, label) for sample in samples)
             elif member == local_name:
                 lines += samples

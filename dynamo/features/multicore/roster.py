@@ -8,7 +8,7 @@ from pathlib import Path
 from dynamo.config import Config
 from dynamo.config.member_settings import member_directory
 from dynamo.features.multicore import directories
-from dynamo.features.multicore.child import Child
+from dynamo.features.multicore.child import WorkerProcess
 from dynamo.features.multicore.supervisor_messages import OwnDisk
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 
@@ -19,7 +19,7 @@ class Roster:
     Multi-disk nodes use the subclass in `dynamo.features.disks.roster`.
     """
 
-    patience_s = 60.0
+    stall_timeout_s = 60.0
     """Seconds after which a stalled process is killed."""
 
     def __init__(self, config: Config) -> None:
@@ -33,7 +33,7 @@ class Roster:
 
     def start(self) -> None:
         """Find surplus processes that still have data."""
-        self._surplus = directories.find_used(self.node.data_dir) - self.required
+        self._surplus = directories.find_used_indexes(self.node.data_dir) - self.required
 
     def stop(self) -> None:
         """Stop any background monitoring."""
@@ -46,15 +46,15 @@ class Roster:
         """Return the disk list to distribute to all workers."""
         return ()
 
-    def wanted(self) -> set[int]:
+    def desired_processes(self) -> set[int]:
         """Return the processes that should run now."""
         return {*self.required, *(self._surplus - self._emptied_surplus)}
 
-    def entries(self) -> set[int]:
+    def client_processes(self) -> set[int]:
         """Return the processes that may accept client connections."""
         return set(self.required)
 
-    def spare_entries(self) -> set[int]:
+    def standby_processes(self) -> set[int]:
         """Return the processes that should accept connections only if no other is ready."""
         return set()
 
@@ -81,14 +81,14 @@ class Roster:
             for index in sorted(self._surplus)
         ]
 
-    def observe(self, children: Mapping[int, Child]) -> None:
+    def observe(self, children: Mapping[int, WorkerProcess]) -> None:
         """Update the roster from the running processes' latest status reports."""
         # The ring may have members of this host whose directories are lost. They have to leave too.
         for status in (child.status for child in children.values()):
             if status is not None and not status.ring_disks:
                 self._surplus |= status.in_ring - self.required
 
-    def note_refusal(self, index: int, reason: str) -> None:
+    def record_refusal(self, index: int, reason: str) -> None:
         """Record why a process cannot start."""
 
     def on_emptied(self, index: int) -> None:

@@ -23,12 +23,12 @@ from dynamo import log as logging
 from dynamo.bounds import backoff
 from dynamo.config.first_start import Preparation
 from dynamo.features.multicore import directories, ports, supervisor_messages
-from dynamo.features.multicore.child import STALLED_HEARTBEATS, Child
+from dynamo.features.multicore.child import STALLED_HEARTBEATS, WorkerProcess
 from dynamo.features.multicore.log_relay import LogRelay
 from dynamo.features.multicore.roster import Roster
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.runtime.repeater import Repeater
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.worker_threads import Executor
 
 RESTART_BACKOFF_S = (0.5, 30.0)
 """Initial and maximum restart delay after repeated exits. The first restart is immediate."""
@@ -63,7 +63,7 @@ class HostSupervisor(Service):
     """The Twisted service that supervises a host's workers. `in_thread` runs blocking calls."""
 
     def __init__(
-        self, host: Preparation, roster: Roster, reactor: Any, relay: LogRelay, in_thread: Run
+        self, host: Preparation, roster: Roster, reactor: Any, relay: LogRelay, in_thread: Executor
     ) -> None:
         self._host = host
         self._node = host.config.node
@@ -72,13 +72,13 @@ class HostSupervisor(Service):
         self._reactor = reactor
         self._relay = relay
         self._in_thread = in_thread
-        self._children: dict[int, Child] = {}
-        self._began: dict[int, float] = {}
-        self._ends: dict[int, int] = {}
+        self._children: dict[int, WorkerProcess] = {}
+        self._started_at: dict[int, float] = {}
+        self._exit_counts: dict[int, int] = {}
         """Consecutive exits, by process index."""
-        self._held: set[int] = set()
+        self._suspended: set[int] = set()
         """Indexes of the processes that must not be started, temporarily or permanently."""
-        self._lanes = ports.Lanes(roster.count_lanes())
+        self._lanes = ports.SharedListeners(roster.count_lanes())
         self._heartbeats = self._last_served = 0
         """The heartbeat count, and its value when a started worker was last seen."""
         self._token = secrets.token_hex(8)
@@ -100,7 +100,7 @@ class HostSupervisor(Service):
             try:
                 self._lanes.add_port(address)
             except OSError as error:
-                self._refuse(f"{address} cannot be opened ({error.strerror}).")
+                self._refuse_start(f"{address} cannot be opened ({error.strerror}).")
                 return
         self._roster.start()
         self._reconcile()
@@ -111,28 +111,30 @@ class HostSupervisor(Service):
         self._stopped = stopped = Deferred[None]()
         self._cancel_timers()
         self._roster.stop()
-        self._relay.least = LogLevel.warn  # Otherwise each worker logs every other's shutdown.
+        self._relay.min_level = LogLevel.warn  # Otherwise each worker logs every other's shutdown.
         for child in self._children.values():
             child.signal(signal.SIGTERM)
         limits = self._host.config.limits
-        self._later("stop", limits.shutdown_delay + limits.shutdown_grace + STOP_S, self._kill_all)
+        self._set_timer(
+            "stop", limits.shutdown_delay + limits.shutdown_grace + STOP_S, self._kill_all
+        )
         self._reconcile()
         return stopped
 
-    def why_not_ready(self) -> Problem | None:
+    def readiness_problem(self) -> Problem | None:
         """Return why no process serves clients, or None if one does."""
-        statuses = [child.status for child in self._entries() if child.status is not None]
+        statuses = [child.status for child in self._client_workers() if child.status is not None]
         problems = [status.why_not_ready for status in statuses]
         if not problems:
             return Problem("starting", "bad", self._node.name, "The processes are restarting.", "")
         return None if None in problems else problems[0]
 
-    def _entries(self) -> list[Child]:
+    def _client_workers(self) -> list[WorkerProcess]:
         """Return the running processes that may accept client connections."""
-        indexes = self._roster.entries()
+        indexes = self._roster.client_processes()
         return [c for i, c in sorted(self._children.items()) if i in indexes and c.is_serving]
 
-    def _begin(self, index: int) -> None:
+    def _start_process(self, index: int) -> None:
         """Start a process, or resume the interrupted deletion of its directory."""
         if not index:
             self._spawn(index)
@@ -141,37 +143,40 @@ class HostSupervisor(Service):
         def on_checked(is_handed_over: bool) -> None:
             if not self.running:
                 return
-            if index not in self._roster.wanted() or self._roster.directory(index) != folder:
+            if (
+                index not in self._roster.desired_processes()
+                or self._roster.directory(index) != folder
+            ):
                 self._release(index)  # The disk was removed or moved during the check.
             elif is_handed_over:
-                self._clear(index, has_handed_over=True)
+                self._clear_directory(index, has_handed_over=True)
             else:
-                self._held.discard(index)
+                self._suspended.discard(index)
                 self._spawn(index)
 
         folder = self._roster.directory(index)
-        self._held.add(index)
+        self._suspended.add(index)
         self._in_thread(partial(directories.is_handed_over, folder)).addCallback(on_checked)
 
     def _release(self, index: int) -> None:
-        self._held.discard(index)
+        self._suspended.discard(index)
         self._reconcile()
 
     def _spawn(self, index: int) -> None:
-        child = self._children[index] = Child(index, self._relay, self._changed)
-        self._began[index] = self._reactor.seconds()
+        child = self._children[index] = WorkerProcess(index, self._relay, self._child_changed)
+        self._started_at[index] = self._reactor.seconds()
         try:
             child.spawn(self._reactor, chain(*self._lanes.handles.values()))
         except OSError as error:
             child.refusal = f"Spawning the process failed ({error.strerror})."
-            child.end = "immediately"
-        self._changed(child)
+            child.exit_description = "immediately"
+        self._child_changed(child)
 
-    def _changed(self, child: Child) -> None:
-        if child.end:
+    def _child_changed(self, child: WorkerProcess) -> None:
+        if child.exit_description:
             self._children.pop(child.index, None)
             if self.running:
-                self._ended(child)
+                self._handle_exit(child)
         self._reconcile()
 
     def _reconcile(self) -> None:
@@ -179,54 +184,54 @@ class HostSupervisor(Service):
         is_idle = all(child.is_finished for child in children)
         for child in children:
             if child.is_finished and (self.running or is_idle):
-                child.order(supervisor_messages.Stop())
+                child.send_command(supervisor_messages.Stop())
         if not self.running:
             if not any(child.has_lanes and child.is_serving for child in children):
-                self._lanes.shut()
+                self._lanes.refuse_connections()
             self._end_if_stopped()
             return
         self._roster.observe(self._children)
         primary = self._children.get(0)
-        desired_indexes = self._roster.wanted()
+        desired_indexes = self._roster.desired_processes()
         disks = self._roster.disks()
         # Other workers must not touch the data directory until the primary has validated it.
         is_checked = self._has_started or (primary is not None and primary.status is not None)
         for child in children:
             index = child.index
-            if index not in desired_indexes and (child.is_finished or not child.has_begun):
+            if index not in desired_indexes and (child.is_finished or not child.was_started):
                 child.signal(signal.SIGKILL)  # Its disk is gone, so it has nothing to close.
             elif index not in desired_indexes:
-                child.order(supervisor_messages.Retire())
-            elif child.has_begun:
-                child.order(supervisor_messages.DiskNews(disks))
+                child.send_command(supervisor_messages.Retire())
+            elif child.was_started:
+                child.send_command(supervisor_messages.DiskNews(disks))
             elif is_checked or child is primary:
                 own_disk = self._roster.own_disk(index)
                 is_private = logging.is_private()
                 lanes = tuple(self._lanes.handles.items())
-                child.order(
+                child.send_command(
                     supervisor_messages.Start(
                         self._host, index, is_private, self._token, disks, own_disk, lanes
                     )
                 )
-        self._share_clients()
+        self._assign_lanes()
         for index in sorted(desired_indexes):
-            if self.running and index not in self._children and index not in self._held:
-                self._begin(index)
+            if self.running and index not in self._children and index not in self._suspended:
+                self._start_process(index)
         self._check_started()
 
-    def _share_clients(self) -> None:
+    def _assign_lanes(self) -> None:
         """Distribute the listening sockets among ready workers. If none is ready, one serves
         errors."""
-        workers = self._entries()
+        workers = self._client_workers()
         if not self._is_startup_wait_over:
             if workers and "together" not in self._timers:
-                self._later("together", STARTUP_WAIT_S, self._end_startup_wait)
-            if sum(child.is_ready for child in workers) < len(self._roster.entries()):
+                self._set_timer("together", STARTUP_WAIT_S, self._end_startup_wait)
+            if sum(child.is_ready for child in workers) < len(self._roster.client_processes()):
                 return
             self._is_startup_wait_over = True
         listeners = [child for child in workers if child.has_lanes]
         ready_workers = [child for child in workers if child.is_ready]
-        standby_indexes = self._roster.spare_entries()
+        standby_indexes = self._roster.standby_processes()
         acceptors = (
             [c for c in ready_workers if c.index not in standby_indexes]
             or ready_workers
@@ -235,17 +240,17 @@ class HostSupervisor(Service):
         )
         for position, child in enumerate(acceptors):
             lanes = range(position, self._lanes.count, len(acceptors))
-            child.order(supervisor_messages.Listen(tuple(lanes)))
+            child.send_command(supervisor_messages.Listen(tuple(lanes)))
         for child in self._children.values() if acceptors else ():
             if child.has_lanes and child not in acceptors:
-                child.order(supervisor_messages.Listen(()))
+                child.send_command(supervisor_messages.Listen(()))
 
     def _end_startup_wait(self) -> None:
         self._is_startup_wait_over = True
         self._reconcile()
 
     def _check_started(self) -> None:
-        workers = self._entries()
+        workers = self._client_workers()
         statuses = [child.status for child in workers if child.status is not None]
         if self._has_started or not self._roster.required <= {child.index for child in workers}:
             return
@@ -267,37 +272,39 @@ class HostSupervisor(Service):
         for sentence in self._roster.describe_start():
             log.info("{sentence}", sentence=sentence)
 
-    def _ended(self, child: Child) -> None:
+    def _handle_exit(self, child: WorkerProcess) -> None:
         index = child.index
         process_name = self._roster.describe(child.index)
-        if index not in self._roster.wanted():
+        if index not in self._roster.desired_processes():
             return  # The disk was removed. Another may be mounted there, so delete nothing.
-        self._held.add(index)
-        if child.left is not None:
+        self._suspended.add(index)
+        if child.left_report is not None:
             if index == 0:
                 self.on_left()
-            elif child.left.is_host_in_ring or not self._has_started or child.status is None:
-                self._clear(index, child.left.has_handed_over)
+            elif child.left_report.is_host_in_ring or not self._has_started or child.status is None:
+                self._clear_directory(index, child.left_report.has_handed_over)
             return
-        if self._reactor.seconds() - self._began[index] > STABLE_S:
-            self._ends.pop(index, None)
-        exit_count = self._ends[index] = self._ends.get(index, 0) + 1
+        if self._reactor.seconds() - self._started_at[index] > STABLE_S:
+            self._exit_counts.pop(index, None)
+        exit_count = self._exit_counts[index] = self._exit_counts.get(index, 0) + 1
         if child.refusal or exit_count >= START_ATTEMPTS:
-            reason = child.refusal or f"{process_name} exited {child.end}."
+            reason = child.refusal or f"{process_name} exited {child.exit_description}."
             if not self._has_started and self._roster.is_vital(index):
-                self._refuse(reason)
+                self._refuse_start(reason)
                 return
-            self._roster.note_refusal(index, reason)
+            self._roster.record_refusal(index, reason)
         pause_s = backoff(exit_count - 2, *RESTART_BACKOFF_S) if exit_count > 1 else 0.0
         log.error(
             "{process} {what} Restarting {when}.",
             process=process_name,
-            what=f"cannot start: {child.refusal}" if child.refusal else f"exited {child.end}.",
+            what=f"cannot start: {child.refusal}"
+            if child.refusal
+            else f"exited {child.exit_description}.",
             when=f"in {pause_s:g} s" if pause_s else "now",
         )
-        self._later(index, pause_s, partial(self._release, index))
+        self._set_timer(index, pause_s, partial(self._release, index))
 
-    def _clear(self, index: int, has_handed_over: bool) -> None:
+    def _clear_directory(self, index: int, has_handed_over: bool) -> None:
         """Empty a departed member's directory, and restart its process if it is still required."""
         folder = self._roster.directory(index)
         is_needed = index in self._roster.required
@@ -321,15 +328,15 @@ class HostSupervisor(Service):
         def on_failed(failure: Failure) -> None:
             reason = f"{folder} cannot be emptied ({failure.getErrorMessage()})."
             if is_needed and not self._has_started:
-                self._refuse(reason)
+                self._refuse_start(reason)
             else:
-                self._roster.note_refusal(index, reason)
+                self._roster.record_refusal(index, reason)
                 log.error("{why} This is retried when the node restarts.", why=reason)
 
         clear = directories.delete if has_handed_over else directories.set_aside
         self._in_thread(partial(clear, folder)).addCallbacks(on_cleared, on_failed)
 
-    def _refuse(self, reason: str) -> None:
+    def _refuse_start(self, reason: str) -> None:
         self.running = False
         self.on_refused(f"{self._node.name} cannot start: {reason}")
 
@@ -339,24 +346,24 @@ class HostSupervisor(Service):
             if child.status is None:
                 continue  # Startup has no timeout, since rebuilding a large store is slow.
             self._last_served = self._heartbeats
-            child.order(supervisor_messages.LogFault(logging.write_error()))
+            child.send_command(supervisor_messages.LogFault(logging.write_error()))
             if not child.missed_heartbeats:
-                child.order(supervisor_messages.RollCall(self._heartbeats))
+                child.send_command(supervisor_messages.RollCall(self._heartbeats))
             child.missed_heartbeats += 1
             if child.missed_heartbeats == STALLED_HEARTBEATS:
                 self._reconcile()
             elif self.running:
                 self._kill_if_hung(child)
         if self._heartbeats == self._last_served + UNSERVED_HEARTBEATS:
-            self._lanes.shut()
+            self._lanes.refuse_connections()
         return HEARTBEAT_S
 
-    def _kill_if_hung(self, child: Child) -> None:
+    def _kill_if_hung(self, child: WorkerProcess) -> None:
         """Kill a hung worker. Per-disk workers time out sooner if another can take their
         clients."""
         stalled_s = child.missed_heartbeats * HEARTBEAT_S
-        if stalled_s == Roster.patience_s or (
-            stalled_s == self._roster.patience_s and self._entries()
+        if stalled_s == Roster.stall_timeout_s or (
+            stalled_s == self._roster.stall_timeout_s and self._client_workers()
         ):
             message = "{process} has hung for {seconds:g} s, so it is killed."
             log.error(message, process=self._roster.describe(child.index), seconds=stalled_s)
@@ -368,7 +375,7 @@ class HostSupervisor(Service):
                 "Process {number} did not stop in time, so it is killed.", number=child.index + 1
             )
             child.signal(signal.SIGKILL)
-        self._later("killed", KILLED_S, self._abandon_children)
+        self._set_timer("killed", KILLED_S, self._abandon_children)
 
     def _abandon_children(self) -> None:
         self._children.clear()
@@ -384,7 +391,7 @@ class HostSupervisor(Service):
                 log.info("{node} has stopped", node=self._node.name)
             stopped.callback(None)
 
-    def _later(self, name: int | str, seconds: float, call: Callable[[], None]) -> None:
+    def _set_timer(self, name: int | str, seconds: float, call: Callable[[], None]) -> None:
         self._timers[name] = self._reactor.callLater(seconds, call)
 
     def _cancel_timers(self) -> None:

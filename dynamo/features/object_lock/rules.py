@@ -45,7 +45,7 @@ class DefaultRetention:
     def encode(self) -> str:
         return f"{self.mode} {self.unit} {self.count}"
 
-    def begin(self, now_ms: int) -> Retention:
+    def retention_from(self, now_ms: int) -> Retention:
         """Return the retention of an object that is written now."""
         days = self.count * (365 if self.unit == "Years" else 1)
         return Retention(self.mode, now_ms + days * _DAY_MS)
@@ -62,16 +62,16 @@ def default_retention(properties: BucketProperties) -> DefaultRetention | None:
     unit, _, count = period.partition(" ")
     if not count:
         return None
-    return DefaultRetention(_mode(mode), "Years" if unit == "Years" else "Days", int(count))
+    return DefaultRetention(_decode_mode(mode), "Years" if unit == "Years" else "Days", int(count))
 
 
 def retention_of(version: Version) -> Retention | None:
     """Return a version's retention, or None if it has none."""
     mode, _, until_ms = text_of(version.notes, RETENTION).partition(" ")
-    return Retention(_mode(mode), int(until_ms)) if until_ms else None
+    return Retention(_decode_mode(mode), int(until_ms)) if until_ms else None
 
 
-def why_locked(version: Version, now_ms: int, *, bypass: bool) -> str:
+def lock_reason(version: Version, now_ms: int, *, bypass: bool) -> str:
     """Return why a version cannot be deleted, or "". `bypass` overrides GOVERNANCE mode."""
     if text_of(version.notes, LEGAL_HOLD) == "ON":
         return "A legal hold protects this version."
@@ -83,7 +83,9 @@ def why_locked(version: Version, now_ms: int, *, bypass: bool) -> str:
     return f"The retention mode {retention.mode} still protects this version."
 
 
-def can_change(old: Retention | None, new: Retention | None, now_ms: int, *, bypass: bool) -> bool:
+def can_change_retention(
+    old: Retention | None, new: Retention | None, now_ms: int, *, bypass: bool
+) -> bool:
     """Return True if retention may change from `old` to `new`. None means no retention."""
     if old is None or old.until_ms <= now_ms:
         return True
@@ -92,5 +94,5 @@ def can_change(old: Retention | None, new: Retention | None, now_ms: int, *, byp
     return old.mode == "GOVERNANCE" and bypass
 
 
-def _mode(text: str) -> Mode:
+def _decode_mode(text: str) -> Mode:
     return "COMPLIANCE" if text == "COMPLIANCE" else "GOVERNANCE"

@@ -10,11 +10,11 @@ from dynamo.features.object_lock.rules import (
     DefaultRetention,
     Mode,
     Retention,
-    can_change,
+    can_change_retention,
     default_retention,
     encode_lock,
+    lock_reason,
     retention_of,
-    why_locked,
 )
 from dynamo.features.s3.access.acls import require_on_upload
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
@@ -22,17 +22,17 @@ from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request, malformed_xml
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, version_headers
-from dynamo.features.s3.stored_objects import change_stored, find_allowed
+from dynamo.features.s3.stored_objects import find_authorized, update_metadata
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import (
     child_text,
     element,
-    parse,
+    parse_xml,
     read_date,
-    xml_answer,
+    xml_response,
 )
 from dynamo.features.versioning.rules.file_versions import versioning_of
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.documents import text_of
@@ -43,15 +43,15 @@ from dynamo.text.timestamps import timestamp
 
 DAYS_MAX = 36_500
 YEARS_MAX = 100
-_MODE = "x-amz-object-lock-mode"
-_UNTIL = "x-amz-object-lock-retain-until-date"
-_HOLD = "x-amz-object-lock-legal-hold"
+_MODE_HEADER = "x-amz-object-lock-mode"
+_RETAIN_UNTIL_HEADER = "x-amz-object-lock-retain-until-date"
+_LEGAL_HOLD_HEADER = "x-amz-object-lock-legal-hold"
 
 operations = Operations()
 
 
 @operations.route("GET /bucket?object-lock", "GetBucketObjectLockConfiguration")
-async def get_lock(store: S3Store, call: S3Call) -> Answer:
+async def get_lock(store: S3Store, call: S3Call) -> HttpResponse:
     if not read_configuration(call, LOCK):
         raise S3Error(
             404,
@@ -64,13 +64,13 @@ async def get_lock(store: S3Store, call: S3Call) -> Answer:
     if default is not None:
         period = element("Mode", default.mode), element(default.unit, default.count)
         elements.append(element("Rule", None, element("DefaultRetention", None, *period)))
-    return xml_answer("ObjectLockConfiguration", elements)
+    return xml_response("ObjectLockConfiguration", elements)
 
 
 @operations.route("PUT /bucket?object-lock", "PutBucketObjectLockConfiguration")
-async def put_lock(store: S3Store, call: S3Call) -> Answer:
+async def put_lock(store: S3Store, call: S3Call) -> HttpResponse:
     """Enable object lock and set the default retention. Requires versioning."""
-    root = parse(await read_document(store, call), "ObjectLockConfiguration", call)
+    root = parse_xml(await read_document(store, call), "ObjectLockConfiguration", call)
     if child_text(root, "ObjectLockEnabled") != "Enabled":
         raise malformed_xml("ObjectLockEnabled must be Enabled.")
     encoded_lock = encode_lock(None)
@@ -103,24 +103,24 @@ async def put_lock(store: S3Store, call: S3Call) -> Answer:
         return {LOCK: encoded_lock}
 
     await change_configuration(store, call, edit)
-    return Answer(200, [])
+    return HttpResponse(200, [])
 
 
 @operations.route("GET /bucket/key?retention", "GetObjectRetention", takes_version=True)
-async def get_retention(store: S3Store, call: S3Call) -> Answer:
-    read_result, version = await find_allowed(store, call)
+async def get_retention(store: S3Store, call: S3Call) -> HttpResponse:
+    read_result, version = await find_authorized(store, call)
     _require_lock(read_result.bucket)
     retention = retention_of(version)
     if retention is None:
-        raise _no_lock()
+        raise _no_object_lock_error()
     retain_until = element("RetainUntilDate", timestamp(retention.until_ms))
-    return xml_answer("Retention", [element("Mode", retention.mode), retain_until])
+    return xml_response("Retention", [element("Mode", retention.mode), retain_until])
 
 
 @operations.route("PUT /bucket/key?retention", "PutObjectRetention", takes_version=True)
-async def put_retention(store: S3Store, call: S3Call) -> Answer:
+async def put_retention(store: S3Store, call: S3Call) -> HttpResponse:
     """Change an object's retention, if its current retention allows that."""
-    root = parse(await read_document(store, call), "Retention", call)
+    root = parse_xml(await read_document(store, call), "Retention", call)
     mode = child_text(root, "Mode")
     retain_until = child_text(root, "RetainUntilDate")
     new_retention = None
@@ -132,44 +132,44 @@ async def put_retention(store: S3Store, call: S3Call) -> Answer:
             retain_until_ms=new_retention.until_ms,
         )
         call.access.set_arguments(arguments)
-    read_result, _ = await find_allowed(store, call)
+    read_result, _ = await find_authorized(store, call)
     _require_lock(read_result.bucket)
     now_ms = store.coordinator.wall_ms()
-    bypass = store.locks.may_bypass(call)
+    bypass = store.locks.authorize_bypass(call)
     if new_retention is not None:
         _require_future(new_retention, now_ms)
 
     def edit(version: Version) -> dict[str, str]:
-        if not can_change(retention_of(version), new_retention, now_ms, bypass=bypass):
-            raise _protected("The current retention does not allow this change.")
+        if not can_change_retention(retention_of(version), new_retention, now_ms, bypass=bypass):
+            raise _locked_error("The current retention does not allow this change.")
         return {RETENTION: "" if new_retention is None else new_retention.encode()}
 
-    version_id = await change_stored(store, call, read_result, edit)
-    return Answer(200, version_headers(version_id))
+    version_id = await update_metadata(store, call, read_result, edit)
+    return HttpResponse(200, version_headers(version_id))
 
 
 @operations.route("GET /bucket/key?legal-hold", "GetObjectLegalHold", takes_version=True)
-async def get_legal_hold(store: S3Store, call: S3Call) -> Answer:
-    read_result, version = await find_allowed(store, call)
+async def get_legal_hold(store: S3Store, call: S3Call) -> HttpResponse:
+    read_result, version = await find_authorized(store, call)
     _require_lock(read_result.bucket)
     status = text_of(version.notes, LEGAL_HOLD)
     if not status:
-        raise _no_lock()
-    return xml_answer("LegalHold", [element("Status", status)])
+        raise _no_object_lock_error()
+    return xml_response("LegalHold", [element("Status", status)])
 
 
 @operations.route("PUT /bucket/key?legal-hold", "PutObjectLegalHold", takes_version=True)
-async def put_legal_hold(store: S3Store, call: S3Call) -> Answer:
-    root = parse(await read_document(store, call), "LegalHold", call)
+async def put_legal_hold(store: S3Store, call: S3Call) -> HttpResponse:
+    root = parse_xml(await read_document(store, call), "LegalHold", call)
     status = child_text(root, "Status")
     if status not in ("ON", "OFF"):
         raise malformed_xml("The Status of a legal hold must be ON or OFF.")
     legal_hold = status
     call.access.set_arguments(replace(call.access.arguments, legal_hold=legal_hold))
-    read_result, _ = await find_allowed(store, call)
+    read_result, _ = await find_authorized(store, call)
     _require_lock(read_result.bucket)
-    version_id = await change_stored(store, call, read_result, lambda _: {LEGAL_HOLD: legal_hold})
-    return Answer(200, version_headers(version_id))
+    version_id = await update_metadata(store, call, read_result, lambda _: {LEGAL_HOLD: legal_hold})
+    return HttpResponse(200, version_headers(version_id))
 
 
 @attrs.frozen
@@ -185,15 +185,17 @@ class LockHeaders:
     def attributes_of_new_object(
         self, call: S3Call, properties: BucketProperties
     ) -> dict[str, str]:
-        mode = call.header(_MODE)
-        retain_until = call.header(_UNTIL)
-        legal_hold = call.header(_HOLD)
+        mode = call.header(_MODE_HEADER)
+        retain_until = call.header(_RETAIN_UNTIL_HEADER)
+        legal_hold = call.header(_LEGAL_HOLD_HEADER)
         if not can_lock(properties):
             if mode is None and retain_until is None and legal_hold is None:
                 return {}
-            raise _missing_lock()
+            raise _no_bucket_lock_error()
         if (mode is None) != (retain_until is None):
-            raise invalid_argument(f"{_UNTIL} and {_MODE} must both be supplied")
+            raise invalid_argument(
+                f"{_RETAIN_UNTIL_HEADER} and {_MODE_HEADER} must both be supplied"
+            )
         if mode is not None and mode not in MODES:
             raise invalid_argument("Unknown wormMode directive.")
         if legal_hold not in (None, "ON", "OFF"):
@@ -209,13 +211,13 @@ class LockHeaders:
             require_on_upload(call, "PutObjectRetention")
             notes[RETENTION] = retention.encode()
         elif default is not None:
-            notes[RETENTION] = default.begin(now_ms).encode()
+            notes[RETENTION] = default.retention_from(now_ms).encode()
         if legal_hold is not None:
             require_on_upload(call, "PutObjectLegalHold")
             notes[LEGAL_HOLD] = legal_hold
         return notes
 
-    def headers_of(self, version: Version) -> Headers:
+    def response_headers(self, version: Version) -> Headers:
         headers = []
         legal_hold = text_of(version.notes, LEGAL_HOLD)
         retention = retention_of(version)
@@ -228,7 +230,7 @@ class LockHeaders:
             headers.append((b"X-Amz-Object-Lock-Legal-Hold", legal_hold.encode()))
         return headers
 
-    def may_bypass(self, call: S3Call) -> bool:
+    def authorize_bypass(self, call: S3Call) -> bool:
         if (call.header("x-amz-bypass-governance-retention") or "").lower() != "true":
             return False
         call.access.require(
@@ -238,14 +240,14 @@ class LockHeaders:
 
     def require_unlocked(self, version: Version, *, bypass: bool) -> None:
         now_ms = self.coordinator.wall_ms()
-        reason = why_locked(version, now_ms, bypass=bypass) if version.notes else ""
+        reason = lock_reason(version, now_ms, bypass=bypass) if version.notes else ""
         if reason:
-            raise _protected(reason)
+            raise _locked_error(reason)
 
 
 def _require_lock(bucket: Bucket) -> None:
     if not can_lock(bucket.properties):
-        raise _missing_lock()
+        raise _no_bucket_lock_error()
 
 
 def _require_future(retention: Retention, now_ms: int) -> None:
@@ -267,11 +269,11 @@ def _read_count(text: str) -> int:
         raise malformed_xml("Days and Years must be integers.") from None
 
 
-def _missing_lock() -> S3Error:
+def _no_bucket_lock_error() -> S3Error:
     return invalid_request("Bucket is missing Object Lock Configuration")
 
 
-def _no_lock() -> S3Error:
+def _no_object_lock_error() -> S3Error:
     return S3Error(
         404,
         "NoSuchObjectLockConfiguration",
@@ -279,7 +281,7 @@ def _no_lock() -> S3Error:
     )
 
 
-def _protected(detail: str) -> S3Error:
+def _locked_error(detail: str) -> S3Error:
     return S3Error(
         403, "AccessDenied", f"Access Denied because object protected by object lock. {detail}"
     )

@@ -8,13 +8,13 @@ import attrs
 import msgspec
 
 from dynamo.features.rebuild.entries import store_pause
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import NO_PARAMETERS, Moment, read_query
+from dynamo.rest.parameters import NO_PARAMETERS, Timestamp, read_query
 from dynamo.text.timestamps import timestamp
 
 PAUSE_MAX_S = 7 * 86400
@@ -28,7 +28,7 @@ class _PauseRequest(msgspec.Struct, forbid_unknown_fields=True):
 class _RebuildPause(msgspec.Struct):
     """The pause of automatic rebuilds."""
 
-    until: Moment | None
+    until: Timestamp | None
     """Null if there is none."""
 
 
@@ -39,11 +39,11 @@ class RebuildApi:
     app = ApiRoutes()
 
     @app.route("/v1/rebuild/pause", methods=["PUT"])
-    @describe("Cluster", body=_PauseRequest, answers={200: _RebuildPause})
-    async def pause_rebuilds(self, request: Request) -> Answer:
+    @describe("Cluster", body=_PauseRequest, responses={200: _RebuildPause})
+    async def pause_rebuilds(self, request: Request) -> HttpResponse:
         """Suspend or resume automatic rebuilds. One that has begun continues."""
         read_query(request, NO_PARAMETERS)
         seconds = (await read_json(request, _PauseRequest)).seconds
         until_ms = self.coordinator.wall_ms() + 1000 * seconds if seconds else 0
         await store_pause(self.coordinator, until_ms)
-        return json_answer(_RebuildPause(timestamp(until_ms) if seconds else None))
+        return json_response(_RebuildPause(timestamp(until_ms) if seconds else None))

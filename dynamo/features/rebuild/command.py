@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import click
 
-from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
+from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeAnswer
 from dynamo.client.option_types import DURATION
 from dynamo.client.session import Session, with_cluster
-from dynamo.text.phrases import moment
+from dynamo.text.phrases import render_time
 
 
 @click.group()
@@ -26,22 +26,24 @@ def command() -> None:
 def pause(session: Session, duration: int) -> None:
     """Start no rebuild for TIME, such as 2h. The maximum is a week."""
     response = _set_pause(session, duration)
-    until = moment(response.json()["until"], session.timing.wall())
-    session.print_or_say(response, f"Automatic rebuilds are paused until {until}.")
+    until = render_time(response.json()["until"], session.timing.wall())
+    session.report_result(response, f"Automatic rebuilds are paused until {until}.")
 
 
 @command.command()
 @with_cluster
 def resume(session: Session) -> None:
     """End the pause. Whatever has been down for long enough is evicted at once."""
-    session.print_or_say(_set_pause(session, 0), "Automatic rebuilds are not paused any more.")
+    session.report_result(_set_pause(session, 0), "Automatic rebuilds are not paused any more.")
 
 
 def _set_pause(session: Session, seconds: int) -> NodeAnswer:
     client = session.client()
-    response = client.ask("PUT", "/v1/rebuild/pause", body={"seconds": seconds}, accept=(400, 404))
+    response = client.request(
+        "PUT", "/v1/rebuild/pause", body={"seconds": seconds}, accept=(400, 404)
+    )
     if response.status == 404:
-        raise Failure("This node runs a release without automatic rebuilds.", NOT_THERE)
+        raise Failure("This node runs a release without automatic rebuilds.", EXIT_NOT_FOUND)
     if response.status == 400:
-        raise Failure("A pause lasts at most a week. Repeat the command to extend it.", WRONG_USE)
+        raise Failure("A pause lasts at most a week. Repeat the command to extend it.", EXIT_USAGE)
     return response

@@ -29,7 +29,7 @@ def read_pause_end(coordinator: Coordinator) -> int:
 
 
 async def store_pause(coordinator: Coordinator, until_ms: int) -> None:
-    await _store(coordinator, PAUSE, StoredPause(until_ms))
+    await _store_entry(coordinator, PAUSE, StoredPause(until_ms))
 
 
 def read_history(coordinator: Coordinator) -> EvictionHistory:
@@ -41,11 +41,13 @@ def read_history(coordinator: Coordinator) -> EvictionHistory:
 
 
 async def store_evictions(coordinator: Coordinator, units: Iterable[str]) -> None:
-    await _store(coordinator, HISTORY, read_history(coordinator).add(units, coordinator.wall_ms()))
+    await _store_entry(
+        coordinator, HISTORY, read_history(coordinator).add(units, coordinator.wall_ms())
+    )
 
 
-async def _store(coordinator: Coordinator, name: str, content: msgspec.Struct) -> None:
+async def _store_entry(coordinator: Coordinator, name: str, content: msgspec.Struct) -> None:
     """Store an entry on a majority of the hosts."""
     coordinator.replicas.require_joined()
     properties = BucketProperties(entry=msgspec.json.encode(content))
-    await coordinator.buckets.make(name, properties, change=True)
+    await coordinator.buckets.create_or_update(name, properties, change=True)

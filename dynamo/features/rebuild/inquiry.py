@@ -19,14 +19,14 @@ from dynamo.kernel.hosts import belongs_to, is_first
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.quorum.counting import majority
-from dynamo.kernel.replica.fan_out import ask_members
+from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.ring.layout.host_disks import list_faulty
-from dynamo.kernel.ring.layout.layout import without
+from dynamo.kernel.ring.layout.layout import without_members
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.protocol import EVICTIONS
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
-VOTE_S = 3.0
+VOTE_TIMEOUT_S = 3.0
 
 
 def observe_outage(view: Membership) -> Outage:
@@ -36,7 +36,7 @@ def observe_outage(view: Membership) -> Outage:
     peers = filter(None, map(view.peers.by_name.get, names))
     running_peers = {peer.member.name: peer.info for peer in peers if peer.is_running}
     disks = {name: info.disks for name, info in running_peers.items() if info and info.disks}
-    disks[identity.config.node.host] = identity.disks.listed
+    disks[identity.config.node.host] = identity.disks.entries
     recovering_members = {name for name, info in running_peers.items() if info and info.refill}
     if not identity.node_state.has_all_data:
         recovering_members.add(view.name)
@@ -54,13 +54,13 @@ def observe_outage(view: Membership) -> Outage:
 
 
 @attrs.frozen
-class EvictionInquiry:
+class FindingsCollector:
     """Asks the other members about an eviction."""
 
     _kernel: Kernel
     _forecasts: Forecasts
 
-    async def gather(self, outage: Outage, units: Collection[str], reason: str) -> OutageFindings:
+    async def collect(self, outage: Outage, units: Collection[str], reason: str) -> OutageFindings:
         """Collect the votes and, if they suffice, the other findings. Raise `DynamoError`.
 
         `reason` is passed on to the voters, which report it.
@@ -68,7 +68,9 @@ class EvictionInquiry:
         view = self._kernel.cluster.view
         voters = [host for host in outage.layout.hosts if view.is_healthy(host)]
         poll = EvictionPoll(view.name, reason)
-        replies, _ = await ask_members(view, self._kernel.env.reactor, voters, poll, VOTE_S)
+        replies, _ = await query_members(
+            view, self._kernel.env.reactor, voters, poll, VOTE_TIMEOUT_S
+        )
         votes = sum(set(reply.due).issuperset(units) for reply in replies.values())
         if votes < majority(len(outage.layout.hosts)):
             return OutageFindings(votes=votes)
@@ -76,7 +78,7 @@ class EvictionInquiry:
         coded_files = await self._forecasts.forecast() or CodedFilesForecast()
         members = [member for member in view.members() if member.name not in outage.down]
         usage = await self._kernel.env.in_thread(
-            partial(_forecast, outage, units, members, coded_files)
+            partial(_forecast_usage, outage, units, members, coded_files)
         )
         evicted_members = [
             m.name for m in outage.ring.members if any(belongs_to(m.name, u) for u in units)
@@ -84,22 +86,22 @@ class EvictionInquiry:
         survey = await self._kernel.redundancy.survey()
         return OutageFindings(
             votes=votes,
-            silent=await self._find_silent(outage),
+            silent=await self._find_silent_hosts(outage),
             loss=survey.describe_loss(evicted_members) if evicted_members else "",
             usage=usage,
         )
 
-    async def _find_silent(self, outage: Outage) -> frozenset[str]:
+    async def _find_silent_hosts(self, outage: Outage) -> frozenset[str]:
         """Return the hosts that neither announced their stop nor refuse connections."""
         view = self._kernel.cluster.view
         records = filter(None, map(view.record, sorted(filter(is_first, outage.down))))
         dead_records = [record for record in records if record.liveness is Liveness.DEAD]
-        outcomes = await all_results(map(view.tcp_fallback.probe, dead_records))
+        outcomes = await gather_results(map(view.tcp_fallback.probe, dead_records))
         pairs = zip(dead_records, outcomes, strict=True)
         return frozenset(record.name for record, outcome in pairs if outcome != "refused")
 
 
-def _forecast(
+def _forecast_usage(
     outage: Outage,
     units: Collection[str],
     members: Sequence[MemberStatus],
@@ -108,11 +110,11 @@ def _forecast(
     """Return the share of its capacity that the cluster would use without `units`. This is slow."""
     old_ring = outage.ring
     new_ring = Ring(
-        without(outage.layout.next_members, *units), old_ring.partitions, old_ring.copies
+        without_members(outage.layout.next_members, *units), old_ring.partitions, old_ring.copies
     )
     fragment_bytes = coded_files.load(old_ring)
     disk_uses = {
-        m.name: plan.estimate_use(
+        m.name: plan.estimate_usage(
             m.name, m.disk, m.bytes - coded_files.coded_bytes(m.name), fragment_bytes[m.name]
         )
         for m in members

@@ -15,10 +15,10 @@ from dynamo.errors import DynamoError
 from dynamo.features.audit.recorder import AuditLog
 from dynamo.features.erasure_coding.forecasts import Forecasts
 from dynamo.features.rebuild.entries import read_history, read_pause_end, store_evictions
-from dynamo.features.rebuild.inquiry import EvictionInquiry, observe_outage
+from dynamo.features.rebuild.inquiry import FindingsCollector, observe_outage
 from dynamo.features.rebuild.messages import EvictionPoll, EvictionPollReply
 from dynamo.features.rebuild.rules import reports
-from dynamo.features.rebuild.rules.decision import Outage, why_wait
+from dynamo.features.rebuild.rules.decision import Outage, wait_reason
 from dynamo.features.rebuild.rules.downtime import Downtimes, PauseTimer
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of, is_first
@@ -35,7 +35,7 @@ RETRY_MAX_S = 30.0
 FOLLOW_S = 3 * RETRY_MAX_S
 """How long a host leaves the attempts to an earlier one, after that one's last poll."""
 
-PROPOSE_S = 5.0
+PROPOSE_TIMEOUT_S = 5.0
 AUTHOR = "rebuild"
 
 
@@ -47,20 +47,20 @@ class AutomaticRebuild:
         self._view = kernel.cluster.view
         self._clock = kernel.env.reactor
         self._audit = audit
-        self._inquiry = EvictionInquiry(kernel, forecasts)
+        self._collector = FindingsCollector(kernel, forecasts)
         after_s = kernel.settings.repair.rebuild_after
         self._is_enabled = after_s is not None
         self._downtimes = Downtimes(after_s or inf)
         self._pause = PauseTimer()
         self._timer = Repeater(self._clock, self._tick)
-        self._evicted = _list_evicted(self._view.layout)
-        self._reason = ""
+        self._evicted_members = _list_evicted(self._view.layout)
+        self._wait_reason = ""
         """Why the last attempt, here or on the leading host, did not evict the due units."""
         self._attempts = 0
         self._retry_at = 0.0
         self._leader = ("", 0.0)
         """An earlier host that makes the attempts, and the time of its last poll."""
-        kernel.replica.local.handlers[EvictionPoll] = self._vote
+        kernel.replica.local.handlers[EvictionPoll] = self._handle_poll
 
     def start(self) -> None:
         self._view.watch_ring(self._follow_layout)
@@ -86,7 +86,7 @@ class AutomaticRebuild:
             return
         countdown_s = min(map(self._downtimes.seconds_left, units))
         units = self._downtimes.list_due() or units
-        reason = why_wait(outage, units) or self._reason
+        reason = wait_reason(outage, units) or self._wait_reason
         if not self._is_enabled:
             if not reason:
                 yield reports.describe_suggestion(units)
@@ -102,13 +102,13 @@ class AutomaticRebuild:
         self._downtimes.observe(timed_units, self._clock.seconds())
         self._downtimes.history = read_history(self._kernel.coordinator)
         units = self._list_due()
-        if not units or why_wait(outage, units):
-            self._reason = ""
+        if not units or wait_reason(outage, units):
+            self._wait_reason = ""
             self._attempts = 0
         elif self._is_leading():
-            reason = await self._attempt(outage, units)
+            reason = await self._attempt_eviction(outage, units)
             # The first attempt often comes a moment before the other hosts agree.
-            self._reason = reason if self._attempts else ""
+            self._wait_reason = reason if self._attempts else ""
             self._attempts += 1
             self._retry_at = self._clock.seconds() + backoff(self._attempts, TICK_S, RETRY_MAX_S)
         return TICK_S
@@ -135,22 +135,22 @@ class AutomaticRebuild:
         is_due = bool(self._downtimes.list_due(rank * STAGGER_S))
         return is_due and (not self._attempts or now >= self._retry_at)
 
-    def _vote(self, poll: EvictionPoll) -> EvictionPollReply:
+    def _handle_poll(self, poll: EvictionPoll) -> EvictionPollReply:
         if poll.sender < self._view.name:
             self._leader = (poll.sender, self._clock.seconds())
-            self._reason = poll.reason if self._is_enabled else ""
+            self._wait_reason = poll.reason if self._is_enabled else ""
         return EvictionPollReply(self._list_due())
 
-    async def _attempt(self, outage: Outage, units: tuple[str, ...]) -> str:
+    async def _attempt_eviction(self, outage: Outage, units: tuple[str, ...]) -> str:
         """Evict `units` if the rule allows it. Otherwise return why not."""
         try:
-            findings = await self._inquiry.gather(outage, units, self._reason)
-            if reason := why_wait(outage, units, findings):
+            findings = await self._collector.collect(outage, units, self._wait_reason)
+            if reason := wait_reason(outage, units, findings):
                 return reason
             evict = partial(self._evict_unless_changed, outage, units)
             if evict(self._view.layout) is None:
                 return ""
-            layout = await self._view.layouts.propose(evict, PROPOSE_S)
+            layout = await self._view.layouts.propose(evict, PROPOSE_TIMEOUT_S)
             if layout == outage.layout.evict(units):
                 for unit in units:
                     self._audit.record_automatic(AUTHOR, "Eviction", unit)
@@ -175,14 +175,14 @@ class AutomaticRebuild:
     def _follow_layout(self) -> None:
         """Announce the evictions and returns in a new layout."""
         layout = self._view.layout
-        previously_evicted = self._evicted
-        self._evicted = _list_evicted(layout)
-        if self._evicted == previously_evicted:
+        previously_evicted = self._evicted_members
+        self._evicted_members = _list_evicted(layout)
+        if self._evicted_members == previously_evicted:
             return
-        notify = self._kernel.env.journal.tell
-        for unit in reports.name_units(self._evicted - previously_evicted):
+        notify = self._kernel.env.journal.publish
+        for unit in reports.name_units(self._evicted_members - previously_evicted):
             notify(reports.announce_eviction(unit))
-        returned_members = (previously_evicted - self._evicted).intersection(
+        returned_members = (previously_evicted - self._evicted_members).intersection(
             m.name for m in layout.next_members
         )
         for unit in reports.name_units(returned_members):

@@ -17,8 +17,8 @@ from dynamo.features.restore.service import (
     require_change,
     require_versioning,
 )
-from dynamo.features.versioning.api import bucket_name
-from dynamo.http.errors import Answer, json_answer
+from dynamo.features.versioning.api import decode_bucket_name
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
@@ -26,10 +26,10 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.formats.versions import is_id
 from dynamo.kernel.model.names import check_key
 from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import Moment
+from dynamo.rest.parameters import Timestamp
 from dynamo.text.timestamps import read_moment, timestamp
 
-AHEAD_MS = 5000
+CLOCK_SKEW_MS = 5000
 """Tolerated client clock skew when `as_of` is in the future."""
 
 
@@ -64,10 +64,10 @@ class _Restored(msgspec.Struct):
     next: str | None
     """The `start_after` for the next request, None after the last one."""
 
-    as_of: Moment | None
+    as_of: Timestamp | None
     """The restore point, as parsed."""
 
-    whole_since: Moment | None
+    whole_since: Timestamp | None
     """Files deleted before this time may be missing from the version history. None unless `as_of`
     is earlier."""
 
@@ -88,19 +88,19 @@ class RestoreApi:
         "Versions",
         needs="any key",
         body=_Restore,
-        answers={200: _Restored},
+        responses={200: _Restored},
         errors=(NoSuchFile, NoSuchVersion, BadRequest("no_versioning", "Versioning is paused.")),
     )
-    async def restore(self, request: Request, bucket: str) -> Answer:
+    async def restore(self, request: Request, bucket: str) -> HttpResponse:
         """Restore deleted files or earlier versions.
 
         A restore only adds versions, and is safe to repeat. A large prefix takes several requests.
         """
-        name = bucket_name(bucket)
+        name = decode_bucket_name(bucket)
         params = await read_json(request, _Restore)
-        _check(params)
+        _check_params(params)
         now = self.coordinator.wall_ms() / 1000
-        moment = None if params.as_of is None else _read_past(params.as_of, now)
+        moment = None if params.as_of is None else _parse_as_of(params.as_of, now)
         bucket_state = await self.coordinator.find_bucket(name)
         key = params.key or params.prefix or ""
         if params.version is None:
@@ -109,14 +109,14 @@ class RestoreApi:
             await require_change(access_of(request), "PutObject", name, key)
         require_versioning(bucket_state)
         request.foreground = True
-        retention = VersionRetention.of(
+        retention = VersionRetention.from_properties(
             bucket_state.properties, round(now * 1000), round(self.day_s * 1000)
         )
         restorer = Restorer(
             coordinator=self.coordinator,
             request=request,
             bucket=bucket_state,
-            keeping=retention,
+            retention=retention,
             moment=moment,
             deletes_newer=params.delete_newer,
             is_dry_run=params.dry_run,
@@ -131,10 +131,10 @@ class RestoreApi:
         is_folder = params.key is None
         as_of_ms = restorer.as_of_ms
         complete_since_ms = int(
-            retention.whole_since_ms(key, retention.now_ms, is_folder=is_folder)
+            retention.complete_since_ms(key, retention.now_ms, is_folder=is_folder)
         )
         may_have_gaps = is_folder and as_of_ms is not None and as_of_ms < complete_since_ms
-        retention_days = retention.days(key, is_folder=is_folder)
+        retention_days = retention.noncurrent_days(key, is_folder=is_folder)
         content = _Restored(
             files=files,
             next=next_key,
@@ -142,36 +142,38 @@ class RestoreApi:
             whole_since=timestamp(complete_since_ms) if may_have_gaps else None,
             kept_days=None if retention_days == inf else int(retention_days),
         )
-        return json_answer(content)
+        return json_response(content)
 
 
-def _check(params: _Restore) -> None:
+def _check_params(params: _Restore) -> None:
     """Raise `BadRequest` for an invalid combination of restore options."""
     if (params.key is None) == (params.prefix is None):
-        raise _bad('Give either key, for one file, or prefix, for a folder such as "photos/".')
+        raise _bad_body('Give either key, for one file, or prefix, for a folder such as "photos/".')
     if params.key is not None:
         check_key(params.key)
     if "\0" in f"{params.prefix}{params.start_after}":
-        raise _bad("Names cannot contain a NUL character.")
+        raise _bad_body("Names cannot contain a NUL character.")
     if params.version is not None and (params.key is None or params.as_of is not None):
-        raise _bad("version is for one file, and cannot be given with as_of.")
+        raise _bad_body("version is for one file, and cannot be given with as_of.")
     if params.version is not None and not is_id(params.version):
         raise NoSuchVersion(f"The file has no version {params.version[:60]!r}.")
     if params.delete_newer and params.as_of is None:
-        raise _bad("delete_newer needs as_of.")
+        raise _bad_body("delete_newer needs as_of.")
 
 
-def _read_past(text: str, now: float) -> tuple[int, int]:
+def _parse_as_of(text: str, now: float) -> tuple[int, int]:
     """Parse `as_of` into a range of milliseconds. Raise `BadRequest` if it is in the future."""
     try:
         first_ms, last_ms = read_moment(text, now, is_local=False)
     except ValueError as error:
-        raise _bad(f"as_of {text[:60]!r} {error}.") from None
-    if first_ms > now * 1000 + AHEAD_MS:
+        raise _bad_body(f"as_of {text[:60]!r} {error}.") from None
+    if first_ms > now * 1000 + CLOCK_SKEW_MS:
         cluster_time = timestamp(int(now * 1000))
-        raise _bad(f"The time {text[:60]} is in the future. The cluster's time is {cluster_time}.")
+        raise _bad_body(
+            f"The time {text[:60]} is in the future. The cluster's time is {cluster_time}."
+        )
     return max(first_ms, 0), max(last_ms, 0)
 
 
-def _bad(detail: str) -> BadRequest:
+def _bad_body(detail: str) -> BadRequest:
     return BadRequest("bad_body", detail)

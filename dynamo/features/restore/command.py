@@ -11,21 +11,21 @@ from typing import Any
 import attrs
 import click
 
-from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
-from dynamo.client.node_client import quoted
+from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
+from dynamo.client.node_client import quote_segment
 from dynamo.client.paging import paginate
-from dynamo.client.paths import STORED_PATH, StoredPath, read_path
+from dynamo.client.paths import STORED_PATH, StoredPath, parse_path
 from dynamo.client.session import Session, with_cluster
-from dynamo.client.terminal import Bar
-from dynamo.text.phrases import format_count, moment, printable
+from dynamo.client.terminal import ProgressBar
+from dynamo.text.phrases import format_count, printable, render_time
 from dynamo.text.timestamps import read_moment
 
-NAMED_MAX = 20
+WARNINGS_MAX = 20
 """Maximum files printed per warning code."""
 
-_DOES = {"restored": "restore", "deleted": "delete "}
+_OUTCOME_VERBS = {"restored": "restore", "deleted": "delete "}
 _RFC_3339 = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+(Z|\+00:00)")
-_GAPS = ("not_kept", "maybe_not_kept")
+_GAP_CODES = ("not_kept", "maybe_not_kept")
 
 
 @click.command()
@@ -51,56 +51,60 @@ def command(
     A PATH that ends in / is a prefix. Without options, only deleted files are restored. A restore
     adds versions and never removes any.
     """
-    location = read_path(path)
+    location = parse_path(path)
     now = session.timing.wall()
     if version is not None and (as_of is not None or location.is_folder):
-        raise Failure("--version is for one file, and cannot be combined with --as-of.", WRONG_USE)
+        raise Failure("--version is for one file, and cannot be combined with --as-of.", EXIT_USAGE)
     if flags["delete_newer"] and as_of is None:
-        raise Failure("--delete-newer needs --as-of.", WRONG_USE)
+        raise Failure("--delete-newer needs --as-of.", EXIT_USAGE)
     body: dict[str, Any] = {"prefix" if location.is_folder else "key": location.key, **flags}
     body |= {"version": version, "as_of": None if as_of is None else read_time(as_of, now)}
-    report = _Report(location, body, now, is_quiet=session.as_json)
-    with Bar(session.timing, hidden=flags["dry_run"]) as bar:
-        for page in _restore(session, location, body):
+    report = _RestoreReport(location, body, now, is_quiet=session.as_json)
+    with ProgressBar(session.timing, hidden=flags["dry_run"]) as bar:
+        for page in _restore_pages(session, location, body):
             report.add(page)
             bar.show(str(location), done=report.outcomes.total())
     if not report.outcomes:
-        raise Failure(f"No files or old versions were found in {location}.", NOT_THERE)
-    click.echo("\n".join(report.sum_up()), err=True)
+        raise Failure(f"No files or old versions were found in {location}.", EXIT_NOT_FOUND)
+    click.echo("\n".join(report.summarize()), err=True)
     if failed_count := report.outcomes["failed"]:
         advice = " It is safe to run the command again." * bool(report.errors)
         raise Failure(f"Not restored: {format_count(failed_count, 'file')}.{advice}")
 
 
-def _restore(
+def _restore_pages(
     session: Session, location: StoredPath, body: dict[str, Any]
 ) -> Iterator[dict[str, Any]]:
     """Run the restore, yielding each page of results."""
     client = session.client()
-    path = f"/v1/buckets/{quoted(location.bucket)}/restore"
+    path = f"/v1/buckets/{quote_segment(location.bucket)}/restore"
     for response in paginate(
-        lambda cursor: client.ask("POST", path, body=body | cursor, accept=(400, 404))
+        lambda cursor: client.request("POST", path, body=body | cursor, accept=(400, 404))
     ):
         if b'"no_such_file"' in response.body and response.status == 404:
             advice = "To restore a folder, end its name with a slash."
-            raise Failure(f"{location} does not exist and has no old versions. {advice}", NOT_THERE)
+            raise Failure(
+                f"{location} does not exist and has no old versions. {advice}", EXIT_NOT_FOUND
+            )
         if response.status >= 400:
-            raise _in_local_time(client.failure(response), session.timing.wall())
-        session.print_or_say(response, "")
+            raise _in_local_time(client.make_failure(response), session.timing.wall())
+        session.report_result(response, "")
         yield response.json()
 
 
 def _in_local_time(failure: Failure, now: float) -> Failure:
     """Convert the timestamps in an error message to local time."""
-    message = _RFC_3339.sub(lambda time: moment(time[0], now, with_seconds=True), failure.message)
+    message = _RFC_3339.sub(
+        lambda time: render_time(time[0], now, with_seconds=True), failure.message
+    )
     return Failure(message, failure.exit_code, failure.code, document=failure.document)
 
 
 @attrs.define
-class _Report:
+class _RestoreReport:
     """Prints per-file restore results and a final summary."""
 
-    place: StoredPath
+    location: StoredPath
     body: dict[str, Any]
     now: float
     is_quiet: bool
@@ -108,65 +112,67 @@ class _Report:
     errors: int = 0
     """Files that failed for a reason other than a missing version."""
 
-    _gone: int = 0
+    _unrecoverable_count: int = 0
     """Deleted files with no retained versions."""
 
     _warning_counts: Counter[str] = attrs.field(factory=Counter)
     """File count per warning code."""
 
-    _last: dict[str, Any] = attrs.field(factory=dict)
+    _last_page: dict[str, Any] = attrs.field(factory=dict)
 
     def add(self, page: dict[str, Any]) -> None:
         """Count and print one page of results."""
-        self._last = page
+        self._last_page = page
         for file in page["files"]:
             outcome = file["outcome"]
-            name = StoredPath(self.place.bucket, file["key"])
+            name = StoredPath(self.location.bucket, file["key"])
             self.outcomes[outcome] += 1
-            if self.body["dry_run"] and not self.is_quiet and outcome in _DOES:
-                click.echo(f"{_DOES[outcome]} {name}")
-            if outcome == "failed" and file["code"] not in _GAPS:
+            if self.body["dry_run"] and not self.is_quiet and outcome in _OUTCOME_VERBS:
+                click.echo(f"{_OUTCOME_VERBS[outcome]} {name}")
+            if outcome == "failed" and file["code"] not in _GAP_CODES:
                 self.errors += 1
                 click.echo(f"{name}: {printable(file['detail'])}", err=True)
-            self._gone += outcome == "unchanged" and "code" in file
-            is_gap = outcome == "failed" and file["code"] in _GAPS
+            self._unrecoverable_count += outcome == "unchanged" and "code" in file
+            is_gap = outcome == "failed" and file["code"] in _GAP_CODES
             for remark in [file] if is_gap else file.get("remarks", ()):
                 self._warning_counts[remark["code"]] += 1
-                if self._warning_counts[remark["code"]] <= NAMED_MAX and not self.is_quiet:
+                if self._warning_counts[remark["code"]] <= WARNINGS_MAX and not self.is_quiet:
                     click.echo(f"{name}: {printable(remark['detail'])}", err=True)
 
-    def sum_up(self) -> Iterator[str]:
+    def summarize(self) -> Iterator[str]:
         """Yield the summary lines."""
         outcomes = self.outcomes
-        last_page = self._last
+        last_page = self._last_page
         if omitted_count := sum(
-            max(count - NAMED_MAX, 0) for count in self._warning_counts.values()
+            max(count - WARNINGS_MAX, 0) for count in self._warning_counts.values()
         ):
             yield f"{omitted_count:,} more lines were omitted. --dry-run --json shows all of them."
         totals = [
             f"{f'Would {verb.strip()}' if self.body['dry_run'] else outcome.capitalize()}: "
             f"{format_count(outcomes[outcome], 'file')}."
-            for outcome, verb in _DOES.items()
+            for outcome, verb in _OUTCOME_VERBS.items()
             if outcomes[outcome]
         ]
         if totals or not outcomes["failed"]:
-            restore_point = moment(self.body["as_of"], self.now, with_seconds=True)
+            restore_point = render_time(self.body["as_of"], self.now, with_seconds=True)
             as_of = [f"Restore point: {restore_point}."] if self.body["as_of"] else []
-            yield " ".join([*(totals or [self._explain_nothing()]), *as_of])
+            yield " ".join([*(totals or [self._explain_no_change()]), *as_of])
         if outcomes["newer"]:
             yield f"Kept: {format_count(outcomes['newer'], 'file')} that did not exist then."
-        if self._gone:
-            yield f"No versions remain of {format_count(self._gone, 'deleted file')}."
+        if self._unrecoverable_count:
+            yield (
+                f"No versions remain of {format_count(self._unrecoverable_count, 'deleted file')}."
+            )
         if last_page.get("whole_since"):
-            complete_since = moment(last_page["whole_since"], self.now, with_seconds=True)
+            complete_since = render_time(last_page["whole_since"], self.now, with_seconds=True)
             yield f"Files deleted before {complete_since} may be missing from the version history."
         if totals and last_page.get("kept_days") and (self.body["as_of"] or self.body["version"]):
             yield f"Replaced versions are kept for {format_count(last_page['kept_days'], 'day')}."
 
-    def _explain_nothing(self) -> str:
+    def _explain_no_change(self) -> str:
         if self.body["as_of"] is not None:
             return "Nothing to restore: no file with a version from that time has changed since."
-        if self.place.is_folder:
+        if self.location.is_folder:
             return "Nothing to restore: no deleted file has versions left. --as-of undoes changes."
         return "The file is not deleted. Choose an old version with --version or --as-of."
 
@@ -177,5 +183,5 @@ def read_time(text: str, now: float) -> str:
         first_ms, last_ms = read_moment(text, now, is_local=True)
         restore_point = datetime.fromtimestamp(first_ms / 1000, UTC)
     except (ValueError, OverflowError) as error:
-        raise Failure(f"--as-of {text[:60]!r} {error}.", WRONG_USE) from None
+        raise Failure(f"--as-of {text[:60]!r} {error}.", EXIT_USAGE) from None
     return restore_point.isoformat(timespec="seconds" if last_ms > first_ms else "milliseconds")

@@ -19,9 +19,9 @@ from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, KEY_META,
 from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.record import Version
 
-PAGE = 1000
+PAGE_SIZE = 1000
 
-CHECK_S = 5.0
+CHECK_TIMEOUT_S = 5.0
 """Time limit for verifying a version's content before restoring it."""
 
 
@@ -38,7 +38,7 @@ async def read_histories(
             prefix=prefix,
             delimiter="",
             start_after=after,
-            limit=PAGE,
+            limit=PAGE_SIZE,
             options=STRICT,
         )
         for file_version in page.versions:
@@ -46,9 +46,9 @@ async def read_histories(
                 yield history
                 history = None
             history = history or FileHistory(file_version, as_of_ms)
-            history.consider(file_version)
+            history.add_version(file_version)
         after = page.next
-        if after is not None and history is not None and history.wanted is not None:
+        if after is not None and history is not None and history.target is not None:
             after = (after[0], "")  # The older versions of this file do not matter.
     if history is not None:
         yield history
@@ -60,7 +60,7 @@ async def check_content(coordinator: Coordinator, lookup: ReadResult, version: V
     Return False on timeout. Raise `StorageFault` if a chunk has no intact replica.
     """
     clock = coordinator.clock
-    deadline = clock.seconds() + CHECK_S
+    deadline = clock.seconds() + CHECK_TIMEOUT_S
     await coordinator.contents.parts(lookup, version)
     pieces = coordinator.stream(lookup, replace(version, meta={}), 0, version.size)
     assert isinstance(pieces, AsyncGenerator)
@@ -76,7 +76,7 @@ def needs_encryption(bucket: Bucket, version: Version) -> bool:
     return KEY_META not in version.meta and default_key(bucket) is not None
 
 
-def upload_again(
+def make_restore_upload(
     coordinator: Coordinator, lookup: ReadResult, version: Version, notes: Mapping[str, str]
 ) -> Upload:
     """Build an upload with a version's content, headers and ETag.
@@ -95,7 +95,7 @@ def upload_again(
 
     body: StoredBody | StreamedBody
     if reuses_bytes and version.chunks:
-        body = coordinator.contents.stored(lookup, version)
+        body = coordinator.contents.stored_body(lookup, version)
     else:
         bare_version = replace(version, meta={})
         body = StreamedBody(coordinator.stream(lookup, bare_version, 0, version.size), version.size)

@@ -49,7 +49,7 @@ class Remark(msgspec.Struct, frozen=True):
 
 @attrs.define(eq=False)
 class RestoredMetadata:
-    """Builds the mutable metadata for a restored copy of the version `old`.
+    """Builds the mutable metadata for a restored copy of the version `old_version`.
 
     Copying an attribute requires the S3 permissions to read and to set it.
     """
@@ -57,17 +57,19 @@ class RestoredMetadata:
     access: RequestAccess
     bucket: Bucket
     key: str
-    old: Version
+    old_version: Version
     source: Arguments
-    """The arguments for reading `old`."""
+    """The arguments for reading `old_version`."""
 
     _upload: Arguments = attrs.field(init=False)
     notes: dict[str, str] = attrs.field(factory=dict)
     remarks: list[Remark] = attrs.field(factory=list)
 
-    def choose(self, now_ms: int) -> None:
+    def collect_attributes(self, now_ms: int) -> None:
         """Collect the attributes and warnings. Raise `AccessDenied` unless it can keep its tags."""
-        self._upload = describe_attributes({note.name: note.text for note in self.old.notes})
+        self._upload = describe_attributes(
+            {note.name: note.text for note in self.old_version.notes}
+        )
         self.access.require("PutObject", self.bucket.name, self.key, None, self._upload)
         self._keep_tags()
         self._keep_locks(now_ms)
@@ -75,24 +77,28 @@ class RestoredMetadata:
 
     def _keep_tags(self) -> None:
         """Copy the tags or fail, because a policy may rely on them to protect the file."""
-        if tags := text_of(self.old.notes, TAGS):
+        if tags := text_of(self.old_version.notes, TAGS):
             file = self.bucket.name, self.key
-            self.access.require("CopyTags", *file, object_permissions(self.old), self.source)
+            self.access.require(
+                "CopyTags", *file, object_permissions(self.old_version), self.source
+            )
             self.access.require("PutObjectTagging", *file, self._new_permissions(), self._upload)
             self.notes[TAGS] = tags
 
     def _keep_locks(self, now_ms: int) -> None:
-        retention = retention_of(self.old)
+        retention = retention_of(self.old_version)
         default = default_retention(self.bucket.properties)
         if default is not None:
-            self.notes[RETENTION] = default.begin(now_ms).encode()
+            self.notes[RETENTION] = default.retention_from(now_ms).encode()
         is_active = retention is not None and retention.until_ms > now_ms
         if is_active or default is None:
             self._keep_lock(RETENTION, "Retention", is_active)
-        self._keep_lock(LEGAL_HOLD, "LegalHold", text_of(self.old.notes, LEGAL_HOLD) == "ON")
+        self._keep_lock(
+            LEGAL_HOLD, "LegalHold", text_of(self.old_version.notes, LEGAL_HOLD) == "ON"
+        )
 
     def _keep_lock(self, name: str, action: str, protects: bool) -> None:
-        if not (text := text_of(self.old.notes, name)):
+        if not (text := text_of(self.old_version.notes, name)):
             return
         if self._can_copy(action):
             self.notes[name] = text
@@ -105,7 +111,7 @@ class RestoredMetadata:
 
     def _keep_acl(self) -> None:
         rules = rules_of(self.bucket)
-        text = text_of(self.old.notes, ACL)
+        text = text_of(self.old_version.notes, ACL)
         if not rules.has_acls:
             return
         owner = self.access.owner_of_upload(self.bucket.name, self.key, self._upload)
@@ -119,7 +125,7 @@ class RestoredMetadata:
             "PutObjectAcl",
             self.bucket.name,
             self.key,
-            object_permissions(self.old),
+            object_permissions(self.old_version),
             self._with_acl(decode_acl(text)),
         ):
             self.notes[ACL] = text
@@ -137,7 +143,7 @@ class RestoredMetadata:
         is_allowed = self.access.is_allowed
         file = (self.bucket.name, self.key)
         can_read = is_allowed(
-            f"GetObject{attribute}", *file, object_permissions(self.old), self.source
+            f"GetObject{attribute}", *file, object_permissions(self.old_version), self.source
         )
         return can_read and is_allowed(
             f"PutObject{attribute}", *file, self._new_permissions(), self._upload

@@ -18,9 +18,9 @@ from dynamo.features.encryption.service import key_kind, require_allowed
 from dynamo.features.lifecycle.rules import expiry_of
 from dynamo.features.restore.contents import (
     check_content,
+    make_restore_upload,
     needs_encryption,
     read_histories,
-    upload_again,
 )
 from dynamo.features.restore.metadata import Remark, RestoredMetadata
 from dynamo.features.restore.rules import FileHistory, Finding, VersionRetention
@@ -36,8 +36,8 @@ from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.record import Version
-from dynamo.rest.parameters import Moment
-from dynamo.runtime.outcomes import all_results
+from dynamo.rest.parameters import Timestamp
+from dynamo.runtime.outcomes import gather_results
 from dynamo.text.timestamps import timestamp
 
 EXAMINED_MAX = 1000
@@ -49,7 +49,7 @@ CONCURRENCY = 8
 
 Outcome = Literal["restored", "deleted", "unchanged", "newer", "failed"]
 
-_GAPS: dict[Finding, str] = {
+_GAP_DETAILS: dict[Finding, str] = {
     "not_kept": "The file existed at that time, but that version is no longer retained.",
     "maybe_not_kept": "No version from that time is retained. The file may not have existed then.",
 }
@@ -63,7 +63,7 @@ class RestoredFile(msgspec.Struct):
     outcome: Outcome
     """`newer` means that the file did not exist at the restore point, and was left unchanged."""
 
-    changed: Moment | UnsetType = UNSET
+    changed: Timestamp | UnsetType = UNSET
     """When the file was last modified before the restore."""
 
     source: str | UnsetType = msgspec.field(default=UNSET, name="from")
@@ -84,7 +84,7 @@ class Restorer:
     coordinator: Coordinator
     request: Request
     bucket: Bucket
-    keeping: VersionRetention
+    retention: VersionRetention
     moment: tuple[int, int] | None
     """The restore point as a range of milliseconds, or None to undelete files."""
 
@@ -108,10 +108,10 @@ class Restorer:
             history = await anext(histories, None)
         if history is None or history.newest.key != key:
             raise NoSuchFile(self.bucket.name, key)
-        result = self._plan(history)
+        result = self._plan_file(history)
         if result.detail is not UNSET:
             raise NoSuchVersion(result.detail)
-        if history.find(self.keeping) == "absent" and not self.deletes_newer:
+        if history.classify(self.retention) == "absent" and not self.deletes_newer:
             when = "before it was deleted" if self.moment is None else "at that time"
             raise NoSuchVersion(f"The file did not exist {when}.")
         await self._execute(history, result)
@@ -121,9 +121,9 @@ class Restorer:
         self, prefix: str, start_after: str
     ) -> tuple[list[RestoredFile], str | None]:
         """Restore one page of files under a prefix. Return the outcomes and the next cursor."""
-        plans, next_key = await self._plan_next(prefix, start_after)
+        plans, next_key = await self._plan_page(prefix, start_after)
         if not start_after:
-            self._require_bucket_then([history for history, _ in plans])
+            self._require_bucket_existed([history for history, _ in plans])
         pending_plans = iter(plans)
 
         async def run_worker() -> None:
@@ -137,10 +137,10 @@ class Restorer:
                     result.source = UNSET
                     result.remarks = []
 
-        await all_results(run_worker() for _ in range(CONCURRENCY))
+        await gather_results(run_worker() for _ in range(CONCURRENCY))
         return [result for _, result in plans], next_key
 
-    async def _plan_next(
+    async def _plan_page(
         self, prefix: str, after: str
     ) -> tuple[list[tuple[FileHistory, RestoredFile]], str | None]:
         plans = list[tuple[FileHistory, RestoredFile]]()
@@ -155,19 +155,19 @@ class Restorer:
                     or restored_bytes >= BYTES_MAX
                 ):
                     return plans, plans[-1][1].key
-                plans.append((history, result := self._plan(history)))
+                plans.append((history, result := self._plan_file(history)))
                 if not self.is_dry_run and result.outcome in ("restored", "deleted"):
                     changed_count += 1
                     restored_bytes += 0 if history.content is None else history.content.version.size
         return plans, None
 
-    def _require_bucket_then(self, histories: list[FileHistory]) -> None:
+    def _require_bucket_existed(self, histories: list[FileHistory]) -> None:
         """Reject a time before the bucket's creation, unless it holds older mirrored files."""
         created_ms = self.bucket.created_ms
         versions = (
             version
             for history in histories
-            for version in (history.wanted, history.newest)
+            for version in (history.target, history.newest)
             if version is not None
         )
         is_early = self.as_of_ms is not None and self.as_of_ms < created_ms
@@ -178,18 +178,18 @@ class Restorer:
                 f"{timestamp(self.as_of_ms or 0)}. Choose a later time.",
             )
 
-    def _plan(self, history: FileHistory) -> RestoredFile:
-        finding = history.find(self.keeping)
+    def _plan_file(self, history: FileHistory) -> RestoredFile:
+        finding = history.classify(self.retention)
         newest = history.newest
         content = history.content
         result = RestoredFile(newest.key, "unchanged", timestamp(written_ms(newest)))
-        if finding in _GAPS and self.moment is None:
+        if finding in _GAP_DETAILS and self.moment is None:
             result.code = "not_kept"
             result.detail = _NO_CONTENT
-        elif finding in _GAPS:
+        elif finding in _GAP_DETAILS:
             result.outcome = "failed"
             result.code = finding
-            result.detail = _GAPS[finding]
+            result.detail = _GAP_DETAILS[finding]
             if content is not None:
                 result.detail += f" An older version is available: {content.id}."
         elif finding == "absent" or content is None:
@@ -197,7 +197,7 @@ class Restorer:
                 result.outcome = "deleted" if self.deletes_newer else "newer"
         else:
             result.remarks = [*self._remark_on_time(content, finding)]
-            if not history.is_as_wanted:
+            if not history.matches_target:
                 result.outcome = "restored"
                 result.source = content.id
         return result
@@ -234,7 +234,7 @@ class Restorer:
             return
         lookup = await self.coordinator.get(name, key, options=STRICT)
         if lookup.version_id != history.newest.id:
-            if not _is_done(history, lookup):
+            if not _is_already_restored(history, lookup):
                 raise NotReady("The file was skipped, because it changed during the restore.")
             result.outcome = "unchanged"
             result.source = UNSET
@@ -242,9 +242,9 @@ class Restorer:
             await self._copy_version(result, result.source)
         else:
             require_versioning(lookup.bucket)
-            client_left = self.request.has_client_left
-            guard = access.guard_of(name, key)
-            with self.request.deleting(name, key):
+            client_left = self.request.check_client_left
+            guard = access.write_guard(name, key)
+            with self.request.record_deletion(name, key):
                 await self.coordinator.delete(
                     name,
                     key,
@@ -267,9 +267,9 @@ class Restorer:
         require_versioning(lookup.bucket)
         if not self.is_dry_run:
             await self._check_content(result, lookup, version)
-            upload = upload_again(self.coordinator, lookup, version, notes)
-            client_left = self.request.has_client_left
-            guard = access.guard_of(name, key)
+            upload = make_restore_upload(self.coordinator, lookup, version, notes)
+            client_left = self.request.check_client_left
+            guard = access.write_guard(name, key)
             write_result = await self.coordinator.put(
                 name,
                 key,
@@ -302,7 +302,7 @@ class Restorer:
     ) -> dict[str, str]:
         """Authorize a restore, add warnings, and return the new version's mutable metadata."""
         access = access_of(self.request)
-        retention = self.keeping
+        retention = self.retention
         source = Arguments(version_id=version_id)
         access.require(
             "GetObjectVersion", bucket.name, result.key, object_permissions(old_version), source
@@ -312,7 +312,7 @@ class Restorer:
         if key_kind(old_version) == "customer":
             require_allowed(bucket, old_version.meta[KEY_META].encode())
         metadata = RestoredMetadata(access, bucket, result.key, old_version, source)
-        metadata.choose(retention.now_ms)
+        metadata.collect_attributes(retention.now_ms)
         result.remarks += metadata.remarks
         if PARTS_META in old_version.meta and needs_encryption(bucket, old_version):
             reason = (
@@ -329,7 +329,7 @@ class Restorer:
         return metadata.notes
 
 
-def _is_done(history: FileHistory, lookup: ReadResult) -> bool:
+def _is_already_restored(history: FileHistory, lookup: ReadResult) -> bool:
     """Return True if a concurrent request has already restored the file."""
     current = next((v for v in lookup.record.siblings() if not is_delete_marker(v)), None)
     if current is None or history.content is None:

@@ -9,13 +9,13 @@ import msgspec
 
 from dynamo.features.rollback.messages import ObstaclesRead, ObstaclesReply, RollbackObstacle
 from dynamo.features.rollback.rules import release_order
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
-from dynamo.kernel.replica.fan_out import ask_members
+from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.wire.protocol import UNKNOWN
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 
@@ -48,8 +48,8 @@ class RollbackApi:
     app = ApiRoutes()
 
     @app.route("/v1/rollback", methods=["GET"])
-    @describe("Cluster", answers={200: _Rollback})
-    async def get_rollback(self, request: Request) -> Answer:
+    @describe("Cluster", responses={200: _Rollback})
+    async def get_rollback(self, request: Request) -> HttpResponse:
         """Ask all nodes, and get the oldest release that can run the cluster."""
         read_query(request, NO_PARAMETERS)
         self.kernel.coordinator.replicas.require_joined()
@@ -62,12 +62,12 @@ class RollbackApi:
         }
         queried_members = [name for name in names if name not in unchecked]
         clock = self.kernel.env.reactor
-        replies, _ = await ask_members(view, clock, queried_members, ObstaclesRead(), TIMEOUT_S)
+        replies, _ = await query_members(view, clock, queried_members, ObstaclesRead(), TIMEOUT_S)
         for name in queried_members:
             if reason := replies[name].unchecked if name in replies else "did not respond":
                 unchecked[name] = reason
         obstacles = _merge_obstacles(replies)
-        return json_answer(
+        return json_response(
             _Rollback(None if unchecked else obstacles[0].needs, obstacles, unchecked)
         )
 

@@ -94,7 +94,7 @@ _LOGOUTS = RollbackObstacle(
     "Older releases would accept the sessions that `dynamo issuer logout` has ended.",
     "Wait until 12 hours after the last logout.",
 )
-_NAMED = {
+_OBSTACLE_TEMPLATES = {
     "bucket_policy_claims": (
         "0.7.0",
         "Older releases cannot apply the policies of these buckets",
@@ -164,18 +164,18 @@ def release_order(release: str) -> tuple[int, ...]:
     return tuple(map(int, release.split(".")))
 
 
-def _named_obstacles(code: str, names: Collection[str]) -> Iterator[RollbackObstacle]:
+def _obstacle_if_any(code: str, names: Collection[str]) -> Iterator[RollbackObstacle]:
     """Yield an obstacle that lists the affected buckets, keys or issuers, if there are any."""
     if names:
-        release, reason, remedy = _NAMED[code]
+        release, reason, remedy = _OBSTACLE_TEMPLATES[code]
         yield RollbackObstacle(code, release, f"{reason}: {format_names(names)}.", remedy)
 
 
 def bucket_obstacles(states: Collection[Bucket]) -> Iterator[RollbackObstacle]:
     """Yield the obstacles in the bucket table, other than access keys."""
     live_states = [state for state in states if state.exists]
-    yield from _named_obstacles("retained_buckets", [b.name for b in states if b.retained])
-    yield from _named_obstacles(
+    yield from _obstacle_if_any("retained_buckets", [b.name for b in states if b.retained])
+    yield from _obstacle_if_any(
         "undeleted_buckets", [b.name for b in live_states if b.data_generation]
     )
     for code, prefix in (
@@ -184,10 +184,10 @@ def bucket_obstacles(states: Collection[Bucket]) -> Iterator[RollbackObstacle]:
         ("issuers", ISSUER_PREFIX),
     ):
         names = [b.name.removeprefix(prefix) for b in live_states if b.name.startswith(prefix)]
-        yield from _named_obstacles(code, names)
+        yield from _obstacle_if_any(code, names)
     grants = [right_of(entry.name) for entry in live_states]
     holders = {grant.key_id for grant in grants if grant and grant.bucket_id == ALL_BUCKETS}
-    yield from _named_obstacles("global_grants", holders)
+    yield from _obstacle_if_any("global_grants", holders)
     stored_buckets = [bucket for state in states for bucket in state.stored_buckets().values()]
     policies = [(b.name, policy) for b in stored_buckets if (policy := rules_of(b).policy)]
     yield from _policy_obstacles("bucket", policies)
@@ -201,7 +201,7 @@ def identity_obstacles(states: Collection[Bucket], now_ms: int) -> Iterator[Roll
         for name, content in entries.items()
         if name.startswith(ISSUER_PREFIX) and decode_issuer(content).needs_release_0_7
     ]
-    yield from _named_obstacles("issuer_settings", issuers)
+    yield from _obstacle_if_any("issuer_settings", issuers)
     logouts_ms = [int(entries[name]) for name in entries if name.startswith(LOGOUT_PREFIX)]
     if logouts_ms and now_ms < max(logouts_ms) + DURATION_S_MAX * 1000:
         yield _LOGOUTS
@@ -212,20 +212,24 @@ def _policy_obstacles(
 ) -> Iterator[RollbackObstacle]:
     """Yield the obstacles among policies, which are given with the names of their holders."""
     element_users = {name for name, policy in policies if policy.needs_release_0_6}
-    yield from _named_obstacles(f"{policy_type}_policy_elements", element_users)
+    yield from _obstacle_if_any(f"{policy_type}_policy_elements", element_users)
     claim_users = {name for name, policy in policies if policy.needs_release_0_7}
-    yield from _named_obstacles(f"{policy_type}_policy_claims", claim_users)
+    yield from _obstacle_if_any(f"{policy_type}_policy_claims", claim_users)
 
 
 def key_obstacles(keys: Mapping[str, StoredKey]) -> Iterator[RollbackObstacle]:
     """Yield the obstacles among the access keys, which are given by id."""
     policies = {key_id: key.policy for key_id, key in keys.items() if key.policy}
-    yield from _named_obstacles("identity_policies", policies)
-    documents = [(key_id, document) for key_id in policies for document in _parse(policies[key_id])]
+    yield from _obstacle_if_any("identity_policies", policies)
+    documents = [
+        (key_id, document)
+        for key_id in policies
+        for document in _parse_key_policy(policies[key_id])
+    ]
     yield from _policy_obstacles("identity", documents)
 
 
-def _parse(policy: KeyPolicy) -> list[Policy]:
+def _parse_key_policy(policy: KeyPolicy) -> list[Policy]:
     try:
         return validate_policy(policy)
     except PolicyError:

@@ -9,10 +9,10 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.config import ConfigError
-from dynamo.config.environment import override
+from dynamo.config.environment import apply_overrides
 from dynamo.config.first_start import Preparation
 from dynamo.config.inherited_access import AccessMarkers
-from dynamo.config.yaml_text import parse, read_text
+from dynamo.config.yaml_text import parse_yaml, read_text
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.rollback import rules
 from dynamo.features.rollback.messages import ObstaclesRead, ObstaclesReply, RollbackObstacle
@@ -22,17 +22,17 @@ from dynamo.runtime.paths import is_file
 
 
 @attrs.frozen
-class LocalObstacles:
+class ObstacleFinder:
     """The handler of `ObstaclesRead` requests."""
 
     _kernel: Kernel
     _preparation: Preparation
     _access: AccessTable
 
-    def answer(self, request: ObstaclesRead) -> Deferred[ObstaclesReply]:
-        return Deferred.fromCoroutine(self._find())
+    def handle_read(self, request: ObstaclesRead) -> Deferred[ObstaclesReply]:
+        return Deferred.fromCoroutine(self._find_obstacles())
 
-    async def _find(self) -> ObstaclesReply:
+    async def _find_obstacles(self) -> ObstaclesReply:
         obstacles = list(self._find_in_store())
         try:
             obstacles += await self._kernel.env.in_thread(self._find_in_files)
@@ -44,8 +44,8 @@ class LocalObstacles:
     def _find_in_store(self) -> Iterator[RollbackObstacle]:
         storage = self._kernel.storage
         view = storage.records.engine.view()
-        yield rules.BY_FORMAT[max(store_format.format_of(view), store_format.USUAL)]
-        if view.get("meta", store_format.BARRIER) is not None:
+        yield rules.BY_FORMAT[max(store_format.read_format(view), store_format.BASE_FORMAT)]
+        if view.get("meta", store_format.MULTI_MEMBER_BARRIER) is not None:
             yield rules.PROCESSES
         if view.get("meta", store_format.PLACEMENT_BARRIER) is not None:
             yield rules.PLACEMENT
@@ -65,9 +65,9 @@ class LocalObstacles:
         file = self._preparation.config.file
         if file is not None and not is_file(file):  # A pipe cannot be read a second time.
             raise FileNotFoundError(file)
-        file_settings = {} if file is None else parse(read_text(str(file)))[0]
+        file_settings = {} if file is None else parse_yaml(read_text(str(file)))[0]
         names = set()
-        for section, settings in override(file_settings, os.environ).items():
+        for section, settings in apply_overrides(file_settings, os.environ).items():
             names.add(section)
             if isinstance(settings, Mapping):
                 names.update(f"{section}.{name}" for name in settings)

@@ -8,9 +8,9 @@ from twisted.internet.defer import CancelledError
 
 from dynamo.errors import NoSuchBucket
 from dynamo.features.access.gate import AccessGate
-from dynamo.features.access.rules.s3_actions import ACTIONS, OF_VERSIONS
+from dynamo.features.access.rules.s3_actions import ACTIONS, VERSION_ACTIONS
 from dynamo.features.access.rules.signature_v2 import require_covered
-from dynamo.features.access.rules.signature_v4 import signed_in_query
+from dynamo.features.access.rules.signature_v4 import read_query_headers
 from dynamo.features.s3 import (
     attributes,
     bucket_encryption,
@@ -28,23 +28,23 @@ from dynamo.features.s3.access.arguments import read_arguments
 from dynamo.features.s3.access.users import require_owner
 from dynamo.features.s3.call import S3Call, read_call
 from dynamo.features.s3.checksums import presigned_checksums
-from dynamo.features.s3.error_responses import answer_error
+from dynamo.features.s3.error_responses import xml_error_response
 from dynamo.features.s3.hooks import SiteHooks, StsHooks
 from dynamo.features.s3.keepalive_responses import respond_with_keepalive
 from dynamo.features.s3.minio.routes import MINIO, MinioRoutes
 from dynamo.features.s3.multipart import completion, creation, listings, parts
-from dynamo.features.s3.operation_names import OF_COPIES
+from dynamo.features.s3.operation_names import COPY_OPERATIONS
 from dynamo.features.s3.operations import Handler, OperationTable, S3Operation
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.validation.headers import check_headers
 from dynamo.features.s3.validation.parameters import check_parameters
-from dynamo.http.browser_guard import FROM_PAGES
-from dynamo.http.errors import Answer, status_of
+from dynamo.http.browser_guard import PAGE_ORIGIN_HEADERS
+from dynamo.http.errors import HttpResponse, error_status
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.retries import add_outcome_header
 from dynamo.http.routes import ApiRoutes
 from dynamo.log import make_logger
-from dynamo.rest.write_headers import STORED
+from dynamo.rest.write_headers import STORED_HEADERS
 
 OPERATIONS = (
     *(*buckets.operations, *listing.operations, *versioning.operations),
@@ -87,14 +87,14 @@ class S3Api:
         self._operations = OperationTable((*OPERATIONS, *extra_operations))
 
     @app.route("/<rest:path>", methods=METHODS)
-    async def serve(self, request: Request, path: str) -> Answer | None:
-        if self._sites is not None and self._sites.is_visit(request):
+    async def serve(self, request: Request, path: str) -> HttpResponse | None:
+        if self._sites is not None and self._sites.is_website_request(request):
             request.operation = "WebsiteVisit"
             return await self._sites.serve(request)
         request_id = self._store.new_id()
         request.operation = "Unknown"
         node = self._store.coordinator.name
-        request.more_headers = (
+        request.extra_headers = (
             (b"X-Amz-Request-Id", request_id.encode()),
             (b"X-Amz-Id-2", node.encode()),
         )
@@ -102,15 +102,15 @@ class S3Api:
         if unsupported_operations.is_for_s3_control(request.head):
             return unsupported_operations.reject_s3_control()
 
-        def render_error(error: Exception) -> Answer:
-            if status_of(error) is None:
+        def render_error(error: Exception) -> HttpResponse:
+            if error_status(error) is None:
                 log.failure(
                     "Unexpected error in an S3 request for {path!r}. The client got InternalError.",
                     path=request.path,
                 )
             add_outcome_header(request, error)
             resource = request.path.decode("latin-1")
-            return answer_error(error, resource, request_id, request.head.fields)
+            return xml_error_response(error, resource, request_id, request.head.fields)
 
         try:
             call = read_call(request, self._host_names)
@@ -121,12 +121,12 @@ class S3Api:
             ):
                 return response
             is_minio = call.bucket == MINIO and not call.host_bucket
-            if is_minio and self._minio and (response := await self._minio.answer(call)):
+            if is_minio and self._minio and (response := await self._minio.handle_call(call)):
                 return response
             handler = await self._admit(call)
             pending_response = handler(self._store, call)
             is_copy = call.method == "PUT" and b"x-amz-copy-source" in call.fields
-            if is_copy or handler is completion.complete:
+            if is_copy or handler is completion.complete_upload:
                 return await respond_with_keepalive(request, pending_response, render_error)
             return await pending_response
         except Exception as error:
@@ -141,19 +141,19 @@ class S3Api:
         request.foreground = True
         if call.method == "OPTIONS":
             request.operation = "Preflight"
-            return cors.preflight
-        if not FROM_PAGES.isdisjoint(call.fields):
+            return cors.handle_preflight
+        if not PAGE_ORIGIN_HEADERS.isdisjoint(call.fields):
             await cors.apply_cors(self._store, call, is_open=self._gate is None)
         sub_resources = self._operations.sub_resources_of(call) if call.query else []
         operation = self._operations.find(call, sub_resources)
         handler = operation.handler
         action = operation.action
-        request.operation = _name_variant(call, operation.name)
+        request.operation = _resolve_operation_name(call, operation.name)
         if call.query.get("versionId"):
-            action = OF_VERSIONS.get(action, action)
+            action = VERSION_ACTIONS.get(action, action)
         if sub_resources:
             require_covered(request.head.query, sub_resources)
-        creates_bucket = handler is buckets.create
+        creates_bucket = handler is buckets.create_bucket
         request.audit_note = AuditNote(
             "CreateBucket" if creates_bucket else action,
             f"{call.bucket}/{call.key}",
@@ -164,7 +164,7 @@ class S3Api:
             await self._gate.identify(request, call.host_bucket, action)
         if b"Signature=" in request.head.query:
             _add_presigned_headers(call)
-            request.operation = _name_variant(call, operation.name)
+            request.operation = _resolve_operation_name(call, operation.name)
         check_headers(call, request.operation)
         if call.query:
             check_parameters(call, request.operation, sub_resources)
@@ -175,7 +175,7 @@ class S3Api:
             try:
                 call.known_bucket = await self._store.coordinator.find_bucket(call.bucket)
             except NoSuchBucket:
-                if handler is buckets.delete:  # An earlier attempt may have deleted it.
+                if handler is buckets.delete_bucket:  # An earlier attempt may have deleted it.
                     return handler
                 raise
             require_owner(call, call.known_bucket, "x-amz-expected-bucket-owner")
@@ -185,20 +185,20 @@ class S3Api:
         return handler
 
 
-def _name_variant(call: S3Call, name: str) -> str:
+def _resolve_operation_name(call: S3Call, name: str) -> str:
     """Return the AWS name of an operation whose route also serves copies or ListObjectsV2."""
     if name == "ListObjects" and call.query.get("list-type") == "2":
         return "ListObjectsV2"
-    return OF_COPIES.get(name, name) if b"x-amz-copy-source" in call.fields else name
+    return COPY_OPERATIONS.get(name, name) if b"x-amz-copy-source" in call.fields else name
 
 
 def _add_presigned_headers(call: S3Call) -> None:
     """Add the headers that an SDK has moved into the query of a presigned URL."""
-    query_headers = signed_in_query(call.request.head.query)
+    query_headers = read_query_headers(call.request.head.query)
     # SigV2 does not sign these parameters, so accept them only with SigV4.
     if not call.is_read and "X-Amz-Signature" in call.query and "Signature" not in call.query:
         parameters = {name.lower().encode(): value.encode() for name, value in call.query.items()}
-        query_headers |= {name: parameters[name] for name in STORED if name in parameters}
+        query_headers |= {name: parameters[name] for name in STORED_HEADERS if name in parameters}
         query_headers |= presigned_checksums(parameters)
     for name, value in query_headers.items():
         call.fields.setdefault(name, value)

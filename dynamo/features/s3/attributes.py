@@ -14,30 +14,30 @@ from dynamo.features.s3.storage_classes import (
     storage_class_of,
 )
 from dynamo.features.s3.store import S3Store, checksums_of, version_headers
-from dynamo.features.s3.stored_objects import find_allowed
-from dynamo.features.s3.xml import element, xml_answer
-from dynamo.http.errors import Answer
+from dynamo.features.s3.stored_objects import find_authorized
+from dynamo.features.s3.xml import element, xml_response
+from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.formats.parts import Part, etag_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import http_date
 
-_NAMES = ("ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize")
+_ATTRIBUTE_NAMES = ("ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize")
 _PARTS_MAX = 1000
 
 operations = Operations()
 
 
 @operations.route("GET /bucket/key?attributes", "GetObjectAttributes", takes_version=True)
-async def attributes(store: S3Store, call: S3Call) -> Answer:
+async def get_object_attributes(store: S3Store, call: S3Call) -> HttpResponse:
     attribute_names = {
         name.strip() for name in (call.header("x-amz-object-attributes") or "").split(",")
     }
-    if not attribute_names <= set(_NAMES):
+    if not attribute_names <= set(_ATTRIBUTE_NAMES):
         raise invalid_argument(
-            f"x-amz-object-attributes must name one or more of {', '.join(_NAMES)}."
+            f"x-amz-object-attributes must name one or more of {', '.join(_ATTRIBUTE_NAMES)}."
         )
-    read_result, version = await find_allowed(store, call)
+    read_result, version = await find_authorized(store, call)
     # Checksums can reveal content, so read permission is also required, as on AWS.
     read_action = "GetObjectVersion" if call.version_id else "GetObject"
     call.access.require(read_action, call.bucket, call.key, object_permissions(version))
@@ -48,16 +48,16 @@ async def attributes(store: S3Store, call: S3Call) -> Answer:
         elements.append(element("ETag", etag_of(version.etag)))
     checksums = checksums_of(version)
     if "Checksum" in attribute_names and checksums:
-        elements.append(_checksum(checksums))
+        elements.append(_checksum_element(checksums))
     if "ObjectParts" in attribute_names:
         parts = await store.coordinator.contents.parts(read_result, version)
         if parts:
-            elements.append(_object_parts(call, version, parts))
+            elements.append(_parts_element(call, version, parts))
     if "StorageClass" in attribute_names:
         elements.append(element("StorageClass", storage_class_of(version.meta)))
     if "ObjectSize" in attribute_names:
         elements.append(element("ObjectSize", version.size))
-    response = xml_answer("GetObjectAttributesResponse", elements)
+    response = xml_response("GetObjectAttributesResponse", elements)
     last_modified = http_date(wall_ms_of(version.stamp) // 1000)
     response.headers.append((b"Last-Modified", last_modified.encode()))
     response.headers.extend(version_headers(read_result.version_id))
@@ -65,7 +65,7 @@ async def attributes(store: S3Store, call: S3Call) -> Answer:
     return response
 
 
-def _checksum(checksums: dict[str, str]) -> str:
+def _checksum_element(checksums: dict[str, str]) -> str:
     elements = [
         element(f"Checksum{name.upper()}", value.partition("-")[0])
         for name, value in checksums.items()
@@ -74,10 +74,10 @@ def _checksum(checksums: dict[str, str]) -> str:
     return element("Checksum", None, *elements, element("ChecksumType", type_name))
 
 
-def _object_parts(call: S3Call, version: Version, parts: list[Part]) -> str:
+def _parts_element(call: S3Call, version: Version, parts: list[Part]) -> str:
     """Return the ObjectParts element with one page of parts."""
-    part_marker = _number(call, "x-amz-part-number-marker", 0)
-    limit = min(_number(call, "x-amz-max-parts", _PARTS_MAX), _PARTS_MAX)
+    part_marker = _read_number_header(call, "x-amz-part-number-marker", 0)
+    limit = min(_read_number_header(call, "x-amz-max-parts", _PARTS_MAX), _PARTS_MAX)
     remaining_parts = [part for part in parts if part.number > part_marker]
     algorithm = next(iter(checksums_of(version)), "")
     page = remaining_parts[:limit]
@@ -98,7 +98,7 @@ def _object_parts(call: S3Call, version: Version, parts: list[Part]) -> str:
     return element("ObjectParts", None, *elements)
 
 
-def _number(call: S3Call, header: str, default: int) -> int:
+def _read_number_header(call: S3Call, header: str, default: int) -> int:
     text = call.header(header)
     if text is None:
         return default

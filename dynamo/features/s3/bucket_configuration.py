@@ -36,5 +36,5 @@ async def change_configuration(
         call.bucket,
         change,
         attempt=read_attempt(call.request),
-        client_left=call.request.has_client_left,
+        client_left=call.request.check_client_left,
     )

@@ -6,11 +6,11 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 
-from dynamo.errors import BucketExists, Replaced
+from dynamo.errors import BucketExists, ResultReplaced
 from dynamo.features.access.rules.acl import decode_acl, private_acl
 from dynamo.features.access.rules.bucket_rules import ACL, OWNERSHIP
-from dynamo.features.s3.access.acls import change_bucket_acl, documents_of_new_bucket
-from dynamo.features.s3.access.users import user_parts
+from dynamo.features.s3.access.acls import change_bucket_acl, read_bucket_acl_headers
+from dynamo.features.s3.access.users import user_elements
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.commands.client_settings import REGION
 from dynamo.features.s3.errors import S3Error, invalid_argument, not_implemented
@@ -19,15 +19,15 @@ from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.tagging import read_tags
 from dynamo.features.s3.uploads import read_document
-from dynamo.features.s3.xml import child_text, element, parse, xml_answer
+from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.features.tags.rules import BUCKET_TAGS_MAX, TAGS
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.versions import LOCK
 from dynamo.rest.parameters import read_attempt
 from dynamo.text.timestamps import timestamp
 
-_NAME = re.compile(
+_BUCKET_NAME = re.compile(
     r"(?=.{3,63}\Z)(?!xn--|sthree-)(?!([0-9]+\.){3}[0-9]+\Z)(?!.*(-s3alias|--[a-z]+-s3|\.mrap)\Z)"
     r"[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*"
 )
@@ -36,7 +36,7 @@ _NAME = re.compile(
 BUCKETS_MAX = 10_000
 """Maximum buckets per ListBuckets page."""
 
-_REGION = re.compile(r"Credential=[^,]+/[0-9]{8}/([^/,]+)/[^/,]+/aws4_request")
+_CREDENTIAL_REGION = re.compile(r"Credential=[^,]+/[0-9]{8}/([^/,]+)/[^/,]+/aws4_request")
 
 _ACTIONS_OF_DOCUMENTS = {
     ACL: ("PutBucketAcl",),
@@ -50,7 +50,7 @@ operations = Operations()
 
 
 @operations.route("GET /", "HeadBucket")
-async def list_buckets(store: S3Store, call: S3Call) -> Answer:
+async def list_buckets(store: S3Store, call: S3Call) -> HttpResponse:
     access = call.access
     if access.is_limited and not access.key_id:
         raise S3Error(403, "AccessDenied", "You need an access key to list buckets.")
@@ -59,13 +59,13 @@ async def list_buckets(store: S3Store, call: S3Call) -> Answer:
     prefix = call.query.get("prefix", "")
     token = call.query.get("continuation-token")
     start_after = "" if token is None else decode_token(token)
-    limit = call.number("max-buckets", BUCKETS_MAX, BUCKETS_MAX + 1)
+    limit = call.read_number("max-buckets", BUCKETS_MAX, BUCKETS_MAX + 1)
     if not 0 < limit <= BUCKETS_MAX:
         raise invalid_argument(f"max-buckets must be 1 to {BUCKETS_MAX}.")
     buckets = [
         bucket
         for bucket in all_buckets
-        if bucket.name.startswith(prefix) and bucket.name > start_after and access.sees(bucket)
+        if bucket.name.startswith(prefix) and bucket.name > start_after and access.can_see(bucket)
         if call.query.get("bucket-region", REGION) == REGION
     ]
     bucket_elements = [
@@ -78,19 +78,19 @@ async def list_buckets(store: S3Store, call: S3Call) -> Answer:
         )
         for bucket in buckets[:limit]
     ]
-    owner = element("Owner", None, user_parts(store.users, access.key_id))
+    owner = element("Owner", None, user_elements(store.users, access.key_id))
     elements = [owner, f"<Buckets>{''.join(bucket_elements)}</Buckets>"]
     if prefix:
         elements.append(element("Prefix", prefix))
     if len(buckets) > limit:
         elements.append(element("ContinuationToken", encode_token(buckets[limit - 1].name)))
-    return xml_answer("ListAllMyBucketsResult", elements)
+    return xml_response("ListAllMyBucketsResult", elements)
 
 
 @operations.route("PUT /bucket", "HeadBucket")
-async def create(store: S3Store, call: S3Call) -> Answer:
+async def create_bucket(store: S3Store, call: S3Call) -> HttpResponse:
     """Create a bucket. As in us-east-1, recreating your own bucket succeeds and resets its ACL."""
-    if not _NAME.fullmatch(call.bucket):
+    if not _BUCKET_NAME.fullmatch(call.bucket):
         raise S3Error(
             400,
             "InvalidBucketName",
@@ -101,7 +101,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
     access = call.access
     documents = await _read_configuration(store, call)
     owner = access.owner_of_new_bucket()
-    documents |= documents_of_new_bucket(store, call, owner)
+    documents |= read_bucket_acl_headers(store, call, owner)
     documents |= store.locks.documents_of_new_bucket(call)
     properties = BucketProperties(conflicts="latest", quorum="strict", owner=owner)
     try:
@@ -114,7 +114,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
             call.bucket,
             properties.with_documents(0, documents),
             attempt=read_attempt(call.request),
-            client_left=call.request.has_client_left,
+            client_left=call.request.check_client_left,
         )
     except BucketExists:
         existing_bucket = await store.coordinator.find_bucket(call.bucket)
@@ -132,7 +132,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
             encoded_acl = documents.get(ACL)
             acl = decode_acl(encoded_acl) if encoded_acl else private_acl(access.key_id)
             await change_bucket_acl(store, call, acl)
-    return Answer(200, [(b"Location", b"/" + call.bucket.encode())])
+    return HttpResponse(200, [(b"Location", b"/" + call.bucket.encode())])
 
 
 async def _read_configuration(store: S3Store, call: S3Call) -> dict[str, str]:
@@ -140,10 +140,10 @@ async def _read_configuration(store: S3Store, call: S3Call) -> dict[str, str]:
     body = await read_document(store, call)
     if not body:
         return {}
-    root = parse(body, "CreateBucketConfiguration", call)
+    root = parse_xml(body, "CreateBucketConfiguration", call)
     region = child_text(root, "LocationConstraint")
     # Accept whichever region the client signed with.
-    signed_region = _REGION.search(call.header("authorization") or "")
+    signed_region = _CREDENTIAL_REGION.search(call.header("authorization") or "")
     if region not in (None, "", REGION, signed_region and signed_region[1]):
         raise S3Error(400, "InvalidLocationConstraint", f"The region of this store is {REGION}.")
     tags = root.find("Tags")
@@ -162,29 +162,29 @@ def _has_settings(properties: BucketProperties, documents: Mapping[str, str]) ->
 
 
 @operations.route("HEAD /bucket", "HeadBucket")
-async def head(store: S3Store, call: S3Call) -> Answer:
+async def head_bucket(store: S3Store, call: S3Call) -> HttpResponse:
     call.access.require("list", call.bucket)
     region = (b"X-Amz-Bucket-Region", REGION.encode())
-    return Answer(200, [region, (b"X-Amz-Access-Point-Alias", b"false")])
+    return HttpResponse(200, [region, (b"X-Amz-Access-Point-Alias", b"false")])
 
 
 @operations.route("DELETE /bucket", "DeleteBucket")
-async def delete(store: S3Store, call: S3Call) -> Answer:
+async def delete_bucket(store: S3Store, call: S3Call) -> HttpResponse:
     call.access.require("configure", call.bucket)
     not_empty_error = S3Error(409, "BucketNotEmpty", f"The bucket {call.bucket!r} is not empty.")
     # An earlier attempt may have deleted the bucket, which was then recreated.
-    with suppress(Replaced):
+    with suppress(ResultReplaced):
         await store.coordinator.delete_empty_bucket(
             call.bucket,
             not_empty_error,
             attempt=read_attempt(call.request),
-            client_left=call.request.has_client_left,
+            client_left=call.request.check_client_left,
         )
-    return Answer(204, [])
+    return HttpResponse(204, [])
 
 
 @operations.route("GET /bucket?location", "GetBucketLocation")
-async def location(store: S3Store, call: S3Call) -> Answer:
+async def get_bucket_location(store: S3Store, call: S3Call) -> HttpResponse:
     """Return an empty LocationConstraint, which means us-east-1."""
     call.access.require("see", call.bucket)
-    return xml_answer("LocationConstraint", ())
+    return xml_response("LocationConstraint", ())

@@ -12,9 +12,9 @@ from dynamo.errors import BadRequest
 from dynamo.features.access.credentials import PARAMETERS_MAX
 from dynamo.features.access.permissions import RequestAccess, access_of
 from dynamo.features.s3.errors import S3Error, invalid_argument
-from dynamo.http.browser_guard import name_before
+from dynamo.http.browser_guard import find_subdomain
 from dynamo.http.ignored_options import OptionKind
-from dynamo.http.query import REPEATED_MAX, count_parameters, parse_query
+from dynamo.http.query import CACHED_PARAMETERS_MAX, count_parameters, parse_query
 from dynamo.http.request import Request
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_id
@@ -29,7 +29,7 @@ from dynamo.runtime.byte_source import ByteSource
 
 Headers = list[tuple[bytes, bytes]]
 
-_NOT_IN_BUCKETS = re.compile(r"[/\x00-\x1f\x7f]")
+_ILLEGAL_BUCKET_CHARS = re.compile(r"[/\x00-\x1f\x7f]")
 
 
 @attrs.define(eq=False)
@@ -102,7 +102,7 @@ class S3Call:
         text = self.query.get("versionId")
         return "" if text is None else check_version_id(text)
 
-    def number(self, name: str, default: int, maximum: int) -> int:
+    def read_number(self, name: str, default: int, maximum: int) -> int:
         """Return a non-negative integer query parameter, capped at `maximum`."""
         text = self.query.get(name)
         if text is None or text == "":
@@ -125,12 +125,12 @@ def read_call(request: Request, host_names: frozenset[str]) -> S3Call:
     """Parse a path-style request, or a virtual-hosted-style one under `host_names`."""
     head = request.head
     query = read_query(head.query) if head.query else {}
-    bucket = host_bucket = name_before(head.fields.get(b"host", b""), host_names)
+    bucket = host_bucket = find_subdomain(head.fields.get(b"host", b""), host_names)
     raw_key = head.path[1:]
     if not host_bucket:
         raw_bucket, _, raw_key = raw_key.partition(b"/")
         bucket = decode_path(raw_bucket)
-        if len(bucket.encode()) > BUCKET_BYTES_MAX or _NOT_IN_BUCKETS.search(bucket):
+        if len(bucket.encode()) > BUCKET_BYTES_MAX or _ILLEGAL_BUCKET_CHARS.search(bucket):
             raise S3Error(400, "InvalidBucketName", "This is not a valid name for a bucket.")
     key = check_object_key(decode_path(raw_key)) if raw_key else ""
     return S3Call(request, bucket, key, query, request.body, host_bucket)
@@ -143,7 +143,7 @@ def read_query(query: bytes) -> dict[str, str]:
     return dict(map(_read_parameter, reversed(parse_query(query))))  # The first duplicate wins.
 
 
-@lru_cache(maxsize=REPEATED_MAX)
+@lru_cache(maxsize=CACHED_PARAMETERS_MAX)
 def _read_parameter(parameter: tuple[bytes, bytes]) -> tuple[str, str]:
     name, value = map(decode_text, parameter)
     if "\0" in value:

@@ -14,7 +14,7 @@ from awscrt import checksums as aws
 from dynamo.features.s3.errors import S3Error, invalid_request
 from dynamo.rest.digests import Checksum, decode_digest
 
-SIZES = {
+CHECKSUM_SIZES = {
     "crc32": 4,
     "crc32c": 4,
     "crc64nvme": 8,
@@ -28,17 +28,19 @@ SIZES = {
 }
 """Length of each checksum in bytes, by its algorithm."""
 
-DEFAULT = "crc64nvme"
+DEFAULT_ALGORITHM = "crc64nvme"
 """Algorithm of the checksum that an object gets if its client sent none."""
 
-HEADER = "x-amz-checksum-"
+CHECKSUM_HEADER_PREFIX = "x-amz-checksum-"
 
-_FIELDS = {f"{HEADER}{name}".encode(): name for name in SIZES}
+_ALGORITHMS_BY_HEADER = {
+    f"{CHECKSUM_HEADER_PREFIX}{name}".encode(): name for name in CHECKSUM_SIZES
+}
 
 ChecksumType = Literal["FULL_OBJECT", "COMPOSITE"]
 """Whether a checksum covers the object's bytes or the checksums of its parts."""
 
-_COMBINE: dict[str, Callable[[int, int, int], int]] = {
+_CRC_COMBINERS: dict[str, Callable[[int, int, int], int]] = {
     "crc32": aws.combine_crc32,
     "crc32c": aws.combine_crc32c,
     "crc64nvme": aws.combine_crc64nvme,
@@ -49,12 +51,12 @@ _COMBINE: dict[str, Callable[[int, int, int], int]] = {
 class _Crc:
     """A cyclic redundancy check of `size` bytes."""
 
-    _step: Callable[[bytes, int], int]
+    _crc_function: Callable[[bytes, int], int]
     _size: int
     _value: int = 0
 
     def update(self, data: bytes) -> None:
-        self._value = self._step(data, self._value)
+        self._value = self._crc_function(data, self._value)
 
     def digest(self) -> bytes:
         return self._value.to_bytes(self._size, "big")
@@ -64,14 +66,14 @@ class _Crc:
 class _XxHash:
     """Wraps an xxHash and caches the digest, because it can be finalized only once."""
 
-    _running: aws.XXHash
+    _hasher: aws.XXHash
     _digest: bytes = b""
 
     def update(self, data: bytes) -> None:
-        self._running.update(data)
+        self._hasher.update(data)
 
     def digest(self) -> bytes:
-        self._digest = self._digest or self._running.finalize()
+        self._digest = self._digest or self._hasher.finalize()
         return self._digest
 
 
@@ -94,7 +96,7 @@ def new_checksum(algorithm: str) -> Checksum:
     return hashlib.new(algorithm, usedforsecurity=False)
 
 
-def encoded(digest: bytes) -> str:
+def encode_digest(digest: bytes) -> str:
     return base64.b64encode(digest).decode()
 
 
@@ -106,15 +108,16 @@ def presigned_checksums(parameters: Mapping[bytes, bytes]) -> dict[bytes, bytes]
     return {
         name: value
         for name, value in parameters.items()
-        if name in _FIELDS
-        and value not in (b"", encoded(new_checksum(_FIELDS[name]).digest()).encode())
+        if name in _ALGORITHMS_BY_HEADER
+        and value
+        not in (b"", encode_digest(new_checksum(_ALGORITHMS_BY_HEADER[name]).digest()).encode())
     }
 
 
 def read_algorithm(name: str) -> str:
     """Normalize a checksum algorithm name. Raise `S3Error` if it is unknown."""
-    if name.lower() not in SIZES:
-        supported_names = ", ".join(SIZES).upper()
+    if name.lower() not in CHECKSUM_SIZES:
+        supported_names = ", ".join(CHECKSUM_SIZES).upper()
         raise invalid_request(
             f"The checksum algorithm is not supported. Use one of {supported_names}."
         )
@@ -127,15 +130,21 @@ def claimed_checksums(fields: Mapping[bytes, bytes]) -> dict[str, str]:
     Raise `S3Error` if there are several, or if it is malformed.
     """
     checksums = {}
-    for field, algorithm in _FIELDS.items():
+    for field, algorithm in _ALGORITHMS_BY_HEADER.items():
         if field not in fields:
             continue
         checksums[algorithm] = checksum = fields[field].decode("latin-1").strip()
         # A multipart checksum may end in a hyphen and the part count.
-        if decode_digest(checksum.partition("-")[0], SIZES[algorithm]) is None:
-            raise S3Error(400, "BadDigest", f"{HEADER}{algorithm} is not a valid base64 checksum.")
+        if decode_digest(checksum.partition("-")[0], CHECKSUM_SIZES[algorithm]) is None:
+            raise S3Error(
+                400,
+                "BadDigest",
+                f"{CHECKSUM_HEADER_PREFIX}{algorithm} is not a valid base64 checksum.",
+            )
     if len(checksums) > 1:
-        raise invalid_request(f"Send a single {HEADER} header, not {len(checksums)}.")
+        raise invalid_request(
+            f"Send a single {CHECKSUM_HEADER_PREFIX} header, not {len(checksums)}."
+        )
     return checksums
 
 
@@ -144,12 +153,16 @@ def checksum_type(checksum: str) -> ChecksumType:
     return "COMPOSITE" if "-" in checksum else "FULL_OBJECT"
 
 
-def can_join(algorithm: str, checksum_type: ChecksumType) -> bool:
+def can_combine(algorithm: str, checksum_type: ChecksumType) -> bool:
     """Return True if multipart uploads support this checksum algorithm and type."""
-    return algorithm in _COMBINE if checksum_type == "FULL_OBJECT" else algorithm != DEFAULT
+    return (
+        algorithm in _CRC_COMBINERS
+        if checksum_type == "FULL_OBJECT"
+        else algorithm != DEFAULT_ALGORITHM
+    )
 
 
-def joint_checksum(
+def combine_checksums(
     algorithm: str, checksum_type: ChecksumType, parts: Iterable[tuple[bytes, int]]
 ) -> str:
     """Combine the (checksum, size) pairs of the parts into the object's base64 checksum."""
@@ -157,8 +170,8 @@ def joint_checksum(
     if checksum_type == "COMPOSITE":
         composite = new_checksum(algorithm)
         composite.update(b"".join(digest for digest, _ in part_checksums))
-        return f"{encoded(composite.digest())}-{len(part_checksums)}"
+        return f"{encode_digest(composite.digest())}-{len(part_checksums)}"
     crc = int.from_bytes(part_checksums[0][0], "big")
     for digest, size in part_checksums[1:]:
-        crc = _COMBINE[algorithm](crc, int.from_bytes(digest, "big"), size)
-    return encoded(crc.to_bytes(SIZES[algorithm], "big"))
+        crc = _CRC_COMBINERS[algorithm](crc, int.from_bytes(digest, "big"), size)
+    return encode_digest(crc.to_bytes(CHECKSUM_SIZES[algorithm], "big"))

@@ -14,9 +14,14 @@ from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.encryption.service import default_key, key_kind, kind_of, require_allowed
 from dynamo.features.s3.access.users import require_owner
 from dynamo.features.s3.call import Headers, S3Call, check_version_id
-from dynamo.features.s3.checksums import DEFAULT, checksum_type, read_algorithm
+from dynamo.features.s3.checksums import DEFAULT_ALGORITHM, checksum_type, read_algorithm
 from dynamo.features.s3.digests import ObjectBody, SentDigests
-from dynamo.features.s3.encryption import SOURCE, check_customer_key, encryption_headers, read_key
+from dynamo.features.s3.encryption import (
+    SOURCE_SSE_C_PREFIX,
+    check_customer_key,
+    encryption_headers,
+    read_encryption_key,
+)
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.mutable_metadata import read_upload_attributes
 from dynamo.features.s3.redirects import redirect_meta
@@ -24,22 +29,22 @@ from dynamo.features.s3.storage_classes import (
     storage_class_meta,
 )
 from dynamo.features.s3.store import S3Store, checksums_of, new_version_headers, stored_meta
-from dynamo.features.s3.stored_objects import ObjectName, find_allowed
+from dynamo.features.s3.stored_objects import ObjectName, find_authorized
 from dynamo.features.s3.uploads import DEFAULT_TYPE, store_object
-from dynamo.features.s3.xml import element, xml_answer
+from dynamo.features.s3.xml import element, xml_response
 from dynamo.features.tags.rules import tags_of
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
-from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, KEY_META, shown_meta
+from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, KEY_META, visible_meta
 from dynamo.kernel.model.formats.parts import PARTS_META, etag_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import check_bucket, check_key, decode_text
 from dynamo.kernel.model.record import Version
-from dynamo.rest.conditional_requests import evaluate, quote_tags
+from dynamo.rest.conditional_requests import evaluate_preconditions, quote_etags
 from dynamo.text.timestamps import timestamp
 
-_SOURCE = b"x-amz-copy-source"
+_COPY_SOURCE_HEADER = b"x-amz-copy-source"
 _CONDITIONS = {
     "x-amz-copy-source-if-match": "if_match",
     "x-amz-copy-source-if-none-match": "if_none_match",
@@ -48,19 +53,19 @@ _CONDITIONS = {
 }
 
 
-async def copy(store: S3Store, call: S3Call) -> Answer:
+async def copy_object(store: S3Store, call: S3Call) -> HttpResponse:
     """Copy an object. Chunks are not transferred to nodes that already store them."""
     copies_tags = not _is_replaced(call, "x-amz-tagging-directive")
     source_read, version = await read_source(store, call, copies_tags=copies_tags)
     replaces_meta = _is_replaced(call, "x-amz-metadata-directive")
-    encryption_key = read_key(call)
+    encryption_key = read_encryption_key(call)
     redirect = redirect_meta(call)  # The source's redirect is not copied, as on AWS.
     has_changes = (
         replaces_meta
         or bool(redirect)
         or encryption_key is not None
         or b"x-amz-storage-class" in call.fields
-        or b"versionId=" in call.fields[_SOURCE]
+        or b"versionId=" in call.fields[_COPY_SOURCE_HEADER]
     )
     is_self_copy = (source_read.bucket.name, source_read.key) == (call.bucket, call.key)
     if is_self_copy and not has_changes:
@@ -72,36 +77,36 @@ async def copy(store: S3Store, call: S3Call) -> Answer:
         meta = stored_meta(call.fields)
     else:
         content_type = version.content_type
-        meta = shown_meta(version.meta)
+        meta = visible_meta(version.meta)
     bucket = await store.coordinator.find_bucket(call.bucket)
     meta |= redirect | storage_class_meta(call)
-    meta |= store.events.meta_of_origin(call, version if is_self_copy else None)
+    meta |= store.events.origin_meta(call, version if is_self_copy else None)
     if encryption_key is None:
         encryption_key = default_key(bucket)
     require_allowed(bucket, encryption_key)
-    upload = await _copied_upload(
+    upload = await _build_copy_upload(
         store, call, source_read, version, content_type, meta, encryption_key
     )
     notes = read_upload_attributes(store, call, bucket, version if copies_tags else None)
     write_result = await store_object(store, call, upload, notes)
     assert write_result.version is not None
-    response = copied(call, "CopyObjectResult", write_result.version)
+    response = copy_response(call, "CopyObjectResult", write_result.version)
     response.headers.extend(new_version_headers(write_result.version_id))
     response.headers.extend(source_headers(source_read))
     response.headers.extend(
-        store.expiry.of_object(bucket.properties, call.key, write_result.version)
+        store.expiry.expiration_headers(bucket.properties, call.key, write_result.version)
     )
     return response
 
 
-def copied(call: S3Call, root_tag: str, version: Version) -> Answer:
+def copy_response(call: S3Call, root_tag: str, version: Version) -> HttpResponse:
     """Build the response to CopyObject or UploadPartCopy."""
     elements = [
         element("LastModified", timestamp(wall_ms_of(version.stamp))),
         element("ETag", f'"{etag_of(version.etag)}"'),
         *checksum_elements(checksums_of(version)),
     ]
-    response = xml_answer(root_tag, elements)
+    response = xml_response(root_tag, elements)
     response.headers.extend(encryption_headers(call, version))
     return response
 
@@ -116,7 +121,9 @@ async def read_source(
     store: S3Store, call: S3Call, *, copies_tags: bool = False
 ) -> tuple[ReadResult, Version]:
     """Look up the source of a copy, authorize the whole copy, and check its preconditions."""
-    quoted_name, separator, raw_version_id = call.fields[_SOURCE].partition(b"?versionId=")
+    quoted_name, separator, raw_version_id = call.fields[_COPY_SOURCE_HEADER].partition(
+        b"?versionId="
+    )
     version_id = check_version_id(raw_version_id.decode("latin-1")) if separator else ""
     try:
         source_read, version = await _find_source(
@@ -134,9 +141,9 @@ async def read_source(
     require_owner(call, source_read.bucket, "x-amz-source-expected-bucket-owner")
     conditions = {name: call.header(header) for header, name in _CONDITIONS.items()}
     for name in ("if_match", "if_none_match"):
-        conditions[name] = quote_tags(conditions[name])
+        conditions[name] = quote_etags(conditions[name])
     modified_s = wall_ms_of(version.stamp) // 1000
-    if evaluate(f'"{etag_of(version.etag)}"', modified_s, **conditions) != "serve":
+    if evaluate_preconditions(f'"{etag_of(version.etag)}"', modified_s, **conditions) != "serve":
         raise S3Error(412, "PreconditionFailed", "A condition on the source does not hold.")
     return source_read, version
 
@@ -155,7 +162,7 @@ def _authorize_copy(call: S3Call, name: ObjectName, source: Version, copies_tags
 
 
 def _source_arguments(call: S3Call, version_id: str) -> Arguments:
-    algorithm = call.header(SOURCE + "algorithm")
+    algorithm = call.header(SOURCE_SSE_C_PREFIX + "algorithm")
     return Arguments(version_id=version_id or None, customer_algorithm=algorithm)
 
 
@@ -172,7 +179,7 @@ async def _find_source(
 ) -> tuple[ReadResult, Version]:
     try:
         action = "GetObjectVersion" if name[2] else "GetObject"
-        return await find_allowed(store, call, action, name, _source_arguments(call, name[2]))
+        return await find_authorized(store, call, action, name, _source_arguments(call, name[2]))
     except S3Error as error:
         if error.code != "MethodNotAllowed":
             raise
@@ -185,7 +192,7 @@ def source_headers(source_read: ReadResult) -> Headers:
     return [(b"X-Amz-Copy-Source-Version-Id", source_read.version_id.encode())]
 
 
-async def _copied_upload(
+async def _build_copy_upload(
     store: S3Store,
     call: S3Call,
     source_read: ReadResult,
@@ -195,12 +202,12 @@ async def _copied_upload(
     encryption_key: bytes | None,
 ) -> Upload:
     """Build an upload from a version's content, encrypted if there is an `encryption_key`."""
-    customer_key = check_customer_key(store, call, version, SOURCE)
+    customer_key = check_customer_key(store, call, version, SOURCE_SSE_C_PREFIX)
     encryption = store.encryption
     checksums = checksums_of(version)
     requested_algorithm = call.header("x-amz-checksum-algorithm")
     algorithm = (
-        next(iter(checksums), DEFAULT)
+        next(iter(checksums), DEFAULT_ALGORITHM)
         if requested_algorithm is None
         else read_algorithm(requested_algorithm)
     )
@@ -223,7 +230,7 @@ async def _copied_upload(
             meta[KEY_META] = await encryption.wrap(content_key, encryption_key)
         etag = etag_of(version.etag)
         return Upload(
-            body=store.coordinator.contents.stored(source_read, version),
+            body=store.coordinator.contents.stored_body(source_read, version),
             content_type=content_type,
             meta=meta,
             describe=lambda: {"etag": etag},

@@ -13,15 +13,20 @@ from dynamo.kernel.model.conditions import Refusal
 from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
-from dynamo.rest.conditional_requests import evaluate, has_tags, parse_date, quote_tags
+from dynamo.rest.conditional_requests import (
+    evaluate_preconditions,
+    has_etags,
+    parse_date,
+    quote_etags,
+)
 
-HEADERS = (b"if-match", b"x-amz-if-match-size", b"x-amz-if-match-last-modified-time")
-ELEMENTS = ("ETag", "Size", "LastModifiedTime")
+CONDITION_HEADERS = (b"if-match", b"x-amz-if-match-size", b"x-amz-if-match-last-modified-time")
+CONDITION_ELEMENTS = ("ETag", "Size", "LastModifiedTime")
 """The XML equivalents of `CONDITION_HEADERS` in DeleteObjects."""
 
 
 @attrs.frozen
-class Expected:
+class DeletePrecondition:
     """The preconditions of a delete. None matches any value."""
 
     etags: str | None
@@ -34,33 +39,36 @@ class Expected:
     @property
     def reveals_content(self) -> bool:
         """True if the result reveals more about the object than its existence."""
-        return has_tags(self.etags) or self.size is not None or self.modified_s is not None
+        return has_etags(self.etags) or self.size is not None or self.modified_s is not None
 
-    def judge(self, current_version: Version | None) -> Refusal | None:
+    def check_version(self, current_version: Version | None) -> Refusal | None:
         """Return why the precondition fails, or None if it holds."""
         if current_version is None:
-            return "differs" if self.etags is not None and not has_tags(self.etags) else "missing"
+            return "differs" if self.etags is not None and not has_etags(self.etags) else "missing"
         is_match = (
-            evaluate(f'"{etag_of(current_version.etag)}"', None, if_match=self.etags) == "serve"
+            evaluate_preconditions(f'"{etag_of(current_version.etag)}"', None, if_match=self.etags)
+            == "serve"
             and self.size in (None, current_version.size)
             and self.modified_s in (None, wall_ms_of(current_version.stamp) // 1000)
         )
         return None if is_match else "differs"
 
 
-def expected_by_headers(call: S3Call) -> Expected | None:
-    return _read(*(call.header(name.decode()) for name in HEADERS))
+def parse_condition_headers(call: S3Call) -> DeletePrecondition | None:
+    return _parse_precondition(*(call.header(name.decode()) for name in CONDITION_HEADERS))
 
 
-def expected_by_element(object_element: ElementTree.Element) -> Expected | None:
-    return _read(*(child_text(object_element, name) for name in ELEMENTS))
+def parse_condition_element(object_element: ElementTree.Element) -> DeletePrecondition | None:
+    return _parse_precondition(*(child_text(object_element, name) for name in CONDITION_ELEMENTS))
 
 
-def _read(etags: str | None, size: str | None, modified_time: str | None) -> Expected | None:
+def _parse_precondition(
+    etags: str | None, size: str | None, modified_time: str | None
+) -> DeletePrecondition | None:
     if etags is None and size is None and modified_time is None:
         return None
-    return Expected(
-        quote_tags(etags),
+    return DeletePrecondition(
+        quote_etags(etags),
         None if size is None else _read_size(size.strip()),
         None if modified_time is None else _read_time(modified_time),
     )

@@ -14,21 +14,21 @@ from dynamo.features.s3.store import S3Store
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.record import Version
 
-HEADER = "x-amz-server-side-encryption"
-CUSTOMER = f"{HEADER}-customer-"
-SOURCE = "x-amz-copy-source-server-side-encryption-customer-"
+SSE_HEADER = "x-amz-server-side-encryption"
+SSE_C_PREFIX = f"{SSE_HEADER}-customer-"
+SOURCE_SSE_C_PREFIX = "x-amz-copy-source-server-side-encryption-customer-"
 
-_ANY = HEADER.encode()
+_SSE_FIELD = SSE_HEADER.encode()
 _ALGORITHM = "AES256"
-_INCOMPLETE = "Requests with a customer key must have {}, as {}."
+_MISSING_HEADER_MESSAGE = "Requests with a customer key must have {}, as {}."
 
 
-def read_key(call: S3Call) -> bytes | None:
+def read_encryption_key(call: S3Call) -> bytes | None:
     """Return the requested encryption key: a customer key, `CLUSTER_KEY` or None."""
-    if not call.has_headers(_ANY):
+    if not call.has_headers(_SSE_FIELD):
         return None
     customer_key = read_customer_key(call)
-    algorithm = call.header(HEADER)
+    algorithm = call.header(SSE_HEADER)
     if algorithm is None:
         _reject_kms_settings(call)
         return customer_key
@@ -37,12 +37,12 @@ def read_key(call: S3Call) -> bytes | None:
     if algorithm.startswith("aws:"):
         raise not_implemented(f"Encryption by {algorithm} (SSE-KMS) is not supported.")
     if algorithm != _ALGORITHM:
-        raise invalid_argument(f"{HEADER} must be {_ALGORITHM}.")
+        raise invalid_argument(f"{SSE_HEADER} must be {_ALGORITHM}.")
     _reject_kms_settings(call)
     return CLUSTER_KEY
 
 
-def read_customer_key(call: S3Call, prefix: str = CUSTOMER) -> bytes | None:
+def read_customer_key(call: S3Call, prefix: str = SSE_C_PREFIX) -> bytes | None:
     """Return the key that a client sent in the headers that begin with `prefix`, or None."""
     if not call.has_headers(prefix.encode()):
         return None
@@ -53,16 +53,20 @@ def read_customer_key(call: S3Call, prefix: str = CUSTOMER) -> bytes | None:
         raise invalid_request("Customer keys are only accepted over a secure connection (TLS).")
     if algorithm is None:
         raise invalid_argument(
-            _INCOMPLETE.format("a valid encryption algorithm", prefix + "algorithm")
+            _MISSING_HEADER_MESSAGE.format("a valid encryption algorithm", prefix + "algorithm")
         )
     if algorithm != _ALGORITHM:
         raise S3Error(
             400, "InvalidEncryptionAlgorithmError", f"The algorithm must be {_ALGORITHM}."
         )
     if encoded_key is None:
-        raise invalid_argument(_INCOMPLETE.format("an appropriate secret key", prefix + "key"))
+        raise invalid_argument(
+            _MISSING_HEADER_MESSAGE.format("an appropriate secret key", prefix + "key")
+        )
     if digest is None:
-        raise invalid_argument(_INCOMPLETE.format("the MD5 of the secret key", prefix + "key-MD5"))
+        raise invalid_argument(
+            _MISSING_HEADER_MESSAGE.format("the MD5 of the secret key", prefix + "key-MD5")
+        )
     try:
         key = base64.b64decode(encoded_key, validate=True)
     except (binascii.Error, ValueError):
@@ -71,13 +75,13 @@ def read_customer_key(call: S3Call, prefix: str = CUSTOMER) -> bytes | None:
         raise invalid_argument(
             f"The secret key must have {CONTENT_KEY_BYTES} bytes, encoded in base64."
         )
-    if _md5(key) != digest:
+    if _md5_base64(key) != digest:
         raise invalid_argument("The MD5 of the secret key is not the one that was sent.")
     return key
 
 
 def check_customer_key(
-    store: S3Store, call: S3Call, version: Version, prefix: str = CUSTOMER
+    store: S3Store, call: S3Call, version: Version, prefix: str = SSE_C_PREFIX
 ) -> bytes | None:
     """Verify and return the SSE-C key sent for an object, or None if it needs none."""
     customer_key = read_customer_key(call, prefix)
@@ -94,7 +98,7 @@ def encryption_headers(call: S3Call, version: Version) -> Headers:
         return []
     if key_type == "cluster":
         return [(b"X-Amz-Server-Side-Encryption", _ALGORITHM.encode())]
-    digest = call.fields.get(f"{CUSTOMER}key-md5".encode())
+    digest = call.fields.get(f"{SSE_C_PREFIX}key-md5".encode())
     if digest is None:
         return []
     return [
@@ -105,18 +109,20 @@ def encryption_headers(call: S3Call, version: Version) -> Headers:
 
 def reject_sse_on_read(call: S3Call) -> None:
     """Reject `x-amz-server-side-encryption` on a read."""
-    if _ANY in call.fields:
-        raise invalid_argument(f"{HEADER} cannot be sent with this request.")
+    if _SSE_FIELD in call.fields:
+        raise invalid_argument(f"{SSE_HEADER} cannot be sent with this request.")
 
 
 def _reject_kms_settings(call: S3Call) -> None:
     """Reject SSE-KMS options."""
     for name in ("aws-kms-key-id", "context"):
-        if call.header(f"{HEADER}-{name}") is not None:
-            raise invalid_argument(f"{HEADER}-{name} belongs to SSE-KMS, which is not supported.")
-    if call.header(f"{HEADER}-bucket-key-enabled") not in (None, "false"):
+        if call.header(f"{SSE_HEADER}-{name}") is not None:
+            raise invalid_argument(
+                f"{SSE_HEADER}-{name} belongs to SSE-KMS, which is not supported."
+            )
+    if call.header(f"{SSE_HEADER}-bucket-key-enabled") not in (None, "false"):
         raise not_implemented("Bucket keys (SSE-KMS) are not supported.")
 
 
-def _md5(key: bytes) -> str:
+def _md5_base64(key: bytes) -> str:
     return base64.b64encode(hashlib.md5(key, usedforsecurity=False).digest()).decode()

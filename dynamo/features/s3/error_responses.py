@@ -6,46 +6,54 @@ from collections.abc import Mapping
 
 from dynamo.errors import NoSuchBucket, NoSuchFile, PreconditionFailed
 from dynamo.features.access.credentials import WrongSignature
-from dynamo.features.s3.errors import DECLARATION, XML, S3Error, code_of
+from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION, S3Error, code_of
 from dynamo.features.s3.xml import element
-from dynamo.http.errors import UNEXPECTED, Answer, NotForS3, error_headers, status_of
-from dynamo.http.errors import answer_error as answer_in_json
+from dynamo.http.errors import (
+    UNEXPECTED_DETAIL,
+    HttpResponse,
+    NotForS3,
+    error_headers,
+    error_status,
+)
+from dynamo.http.errors import error_response as answer_in_json
 from dynamo.rest.ranges import RangeNotSatisfiable
 
 
-def answer_error(
+def xml_error_response(
     error: BaseException,
     resource: str,
     request_id: str,
     fields: Mapping[bytes, bytes] = {},
-) -> Answer:
+) -> HttpResponse:
     """Return the response for an error. `fields` are the headers of the request."""
     status, code = code_of(error)
-    detail = UNEXPECTED if status_of(error) is None else str(error)
-    headers = [XML, *(error.headers if isinstance(error, S3Error) else ())]
+    detail = UNEXPECTED_DETAIL if error_status(error) is None else str(error)
+    headers = [XML_CONTENT_TYPE, *(error.headers if isinstance(error, S3Error) else ())]
     headers += error_headers(error, status)
     elements = [
         element("Code", code),
         element("Message", detail),
-        _details(error, fields),
+        _detail_elements(error, fields),
         element("Resource", resource),
         element("RequestId", request_id),
     ]
-    return Answer(status, headers, DECLARATION + element("Error", None, *elements).encode())
+    return HttpResponse(
+        status, headers, XML_DECLARATION + element("Error", None, *elements).encode()
+    )
 
 
-def describe_error(error: BaseException, path: bytes) -> Answer:
+def describe_error(error: BaseException, path: bytes) -> HttpResponse:
     """Return the response for a request that did not reach the S3 API, such as a malformed one."""
-    return answer_error(error, path.decode("latin-1"), "")
+    return xml_error_response(error, path.decode("latin-1"), "")
 
 
-def describe_error_elsewhere(error: BaseException, path: bytes, node: str) -> Answer:
+def describe_api_port_error(error: BaseException, path: bytes, node: str) -> HttpResponse:
     """Build an error response for the API port: JSON, or XML for a misdirected S3 client."""
     is_for_s3 = isinstance(error, NotForS3)
     return describe_error(error, path) if is_for_s3 else answer_in_json(error, path, node)
 
 
-def _details(error: BaseException, fields: Mapping[bytes, bytes]) -> str:
+def _detail_elements(error: BaseException, fields: Mapping[bytes, bytes]) -> str:
     """Return the error-specific XML elements. `fields` are the request headers."""
     if isinstance(error, NoSuchBucket):
         details = {"BucketName": error.bucket}
@@ -57,7 +65,7 @@ def _details(error: BaseException, fields: Mapping[bytes, bytes]) -> str:
     elif isinstance(error, PreconditionFailed):
         details = {"Condition": "If-Match" if b"if-match" in fields else "If-Unmodified-Since"}
     elif isinstance(error, WrongSignature):
-        return "".join(element(name, value) for name, value in error.signed.items())
+        return "".join(element(name, value) for name, value in error.signed_texts.items())
     else:
         return ""
     # XML cannot contain most characters that are not printable.

@@ -12,20 +12,20 @@ from dynamo.errors import (
     DynamoError,
     NoSuchBucket,
     NoSuchFile,
-    NotOffered,
     PreconditionFailed,
     StorageFull,
     TooLarge,
     TooManyBuckets,
     Unavailable,
+    UnsupportedFeature,
 )
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.post_policy import BadFormPolicy
-from dynamo.http.errors import MethodNotAllowed, status_of
+from dynamo.http.errors import MethodNotAllowed, error_status
 from dynamo.rest.ranges import RangeNotSatisfiable
 
-XML = (b"Content-Type", b"application/xml")
-DECLARATION = b'<?xml version="1.0" encoding="UTF-8"?>\n'
+XML_CONTENT_TYPE = (b"Content-Type", b"application/xml")
+XML_DECLARATION = b'<?xml version="1.0" encoding="UTF-8"?>\n'
 
 
 class S3Error(CallersFault):
@@ -102,7 +102,7 @@ _CODES: dict[type[BaseException], str] = {
     RangeNotSatisfiable: "InvalidRange",
     TooLarge: "EntityTooLarge",
     MethodNotAllowed: "MethodNotAllowed",
-    NotOffered: "NotImplemented",
+    UnsupportedFeature: "NotImplemented",
     Unavailable: "SlowDown",
     StorageFull: "SlowDown",
     PolicyError: "MalformedPolicy",
@@ -114,7 +114,7 @@ def code_of(error: BaseException) -> tuple[int, str]:
     """Return the status and the S3 code of an error. Bugs in this program are `InternalError`."""
     if isinstance(error, S3Error):
         return error.status, error.code
-    status = status_of(error)
+    status = error_status(error)
     if status is None or not isinstance(error, DynamoError):
         return 500, "InternalError"
     if isinstance(error, AccessDenied):

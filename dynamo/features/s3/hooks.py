@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from dynamo.features.s3.call import Headers, S3Call
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.record import Version
@@ -25,10 +25,10 @@ class LockHooks(Protocol):
     ) -> dict[str, str]:
         """Authorize and return the retention and legal hold of a new object."""
 
-    def headers_of(self, version: Version) -> Headers:
+    def response_headers(self, version: Version) -> Headers:
         """Return a version's `x-amz-object-lock-*` response headers."""
 
-    def may_bypass(self, call: S3Call) -> bool:
+    def authorize_bypass(self, call: S3Call) -> bool:
         """Return True if the request bypasses governance retention. Raises `AccessDenied`.
 
         A batch delete must still authorize the bypass for each object.
@@ -41,17 +41,19 @@ class LockHooks(Protocol):
 class ExpiryHooks(Protocol):
     """Lifecycle rules. Implemented by `dynamo.features.lifecycle.s3_operations.ExpiryHeaders`."""
 
-    def of_object(self, properties: BucketProperties, key: str, version: Version) -> Headers:
+    def expiration_headers(
+        self, properties: BucketProperties, key: str, version: Version
+    ) -> Headers:
         """Return the `x-amz-expiration` header for an object's current version."""
 
-    def of_upload(self, properties: BucketProperties, key: str, initiated_ms: int) -> Headers:
+    def abort_headers(self, properties: BucketProperties, key: str, initiated_ms: int) -> Headers:
         """Return the `x-amz-abort-*` headers for a multipart upload."""
 
 
 class EventHooks(Protocol):
-    """Webhooks. Implemented by `dynamo.features.webhooks.s3_operations.Notifications`."""
+    """Webhooks. Implemented by `dynamo.features.webhooks.s3_operations.NotificationOperations`."""
 
-    def meta_of_origin(self, call: S3Call, replaced: Version | None) -> dict[str, str]:
+    def origin_meta(self, call: S3Call, replaced: Version | None) -> dict[str, str]:
         """Return metadata that marks an object as created by a copy or POST, for event names.
 
         `replaced` is the source of a copy onto itself.
@@ -61,15 +63,15 @@ class EventHooks(Protocol):
 class StsHooks(Protocol):
     """STS. Implemented by `dynamo.features.identity.sts.SecurityTokenService`."""
 
-    async def serve(self, request: Request, request_id: str) -> Answer | None:
+    async def serve(self, request: Request, request_id: str) -> HttpResponse | None:
         """Serve a request that names no bucket. Return None if it is not for STS."""
 
 
 class SiteHooks(Protocol):
-    """Web sites. Implemented by `dynamo.features.website.server.Sites`."""
+    """Web sites. Implemented by `dynamo.features.website.server.WebsiteServer`."""
 
-    def is_visit(self, request: Request) -> bool:
+    def is_website_request(self, request: Request) -> bool:
         """Return True for a website request, as opposed to an S3 operation."""
 
-    async def serve(self, request: Request) -> Answer | None:
+    async def serve(self, request: Request) -> HttpResponse | None:
         """Serve a website request."""

@@ -12,8 +12,8 @@ from collections.abc import Awaitable, Callable
 import attrs
 from twisted.internet.defer import CancelledError
 
-from dynamo.features.s3.errors import DECLARATION, XML
-from dynamo.http.errors import Answer
+from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.runtime.repeater import Repeater
 
@@ -24,9 +24,9 @@ MinIO's Python client treats every 200 as success."""
 
 async def respond_with_keepalive(
     request: Request,
-    pending_response: Awaitable[Answer | None],
-    render_error: Callable[[Exception], Answer],
-) -> Answer | None:
+    pending_response: Awaitable[HttpResponse | None],
+    render_error: Callable[[Exception], HttpResponse],
+) -> HttpResponse | None:
     """Await a response while sending keepalives. Return it, or None if already streamed.
 
     `render_error` converts an exception into a response.
@@ -39,17 +39,17 @@ async def respond_with_keepalive(
     try:
         response = await pending_response
     except Exception as error:
-        if not keepalive.has_begun or isinstance(error, CancelledError):
+        if not keepalive.headers_sent or isinstance(error, CancelledError):
             raise
         response = render_error(error)
     finally:
         timer.stop()
-    if not keepalive.has_begun or response is None:
+    if not keepalive.headers_sent or response is None:
         return response
     unsent_body = (
-        response.body.removeprefix(DECLARATION) if keepalive.has_declared else response.body
+        response.body.removeprefix(XML_DECLARATION) if keepalive.declaration_sent else response.body
     )
-    await request.send((_chunk(unsent_body) if unsent_body else b"") + _chunk(b""))
+    await request.send((_encode_chunk(unsent_body) if unsent_body else b"") + _encode_chunk(b""))
     return None
 
 
@@ -58,24 +58,24 @@ class _Keepalive:
     """The keepalive state of one response."""
 
     request: Request
-    has_begun: bool = False
+    headers_sent: bool = False
     """True once a keepalive has sent the response headers."""
 
-    has_declared: bool = False
+    declaration_sent: bool = False
     """True once the XML declaration is sent. Whitespace must not precede it."""
 
     async def send(self) -> float | None:
         """Send a keepalive, and return the delay until the next one."""
-        if not self.has_begun:
+        if not self.headers_sent:
             if self.request.startedWriting:
                 return None  # The handler is sending its own response.
-            self.request.begin(200, [XML, (b"Transfer-Encoding", b"chunked")])
-            self.has_begun = True
-        piece = b" " if self.has_declared else DECLARATION
-        self.has_declared |= self.request.offer(_chunk(piece))
+            self.request.begin(200, [XML_CONTENT_TYPE, (b"Transfer-Encoding", b"chunked")])
+            self.headers_sent = True
+        piece = b" " if self.declaration_sent else XML_DECLARATION
+        self.declaration_sent |= self.request.try_send(_encode_chunk(piece))
         return KEEPALIVE_S
 
 
-def _chunk(data: bytes) -> bytes:
+def _encode_chunk(data: bytes) -> bytes:
     """Frame data for chunked transfer encoding. An empty chunk ends the response."""
     return b"%x\r\n%b\r\n" % (len(data), data)

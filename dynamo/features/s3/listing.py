@@ -7,7 +7,7 @@ import binascii
 from collections.abc import Callable, Iterable, Mapping
 from urllib.parse import quote
 
-from dynamo.features.s3.access.users import owners_in
+from dynamo.features.s3.access.users import make_owner_renderer
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import checksum_type
 from dynamo.features.s3.errors import invalid_argument
@@ -17,8 +17,8 @@ from dynamo.features.s3.storage_classes import (
     storage_class_of,
 )
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.xml import Name, element, text, xml_answer
-from dynamo.http.errors import Answer
+from dynamo.features.s3.xml import ListedKey, element, escape_text, xml_response
+from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.requests import STRICT, ListEntry, Page
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
 from dynamo.kernel.model.formats.parts import etag_of
@@ -26,22 +26,22 @@ from dynamo.text.timestamps import timestamp
 
 KEYS_MAX = 1000
 
-Encoder = Callable[[str], str]
+KeyEncoder = Callable[[str], str]
 
 operations = Operations()
 
 
 @operations.route("GET /bucket", "ListBucket")
-async def list_objects(store: S3Store, call: S3Call) -> Answer:
+async def list_objects(store: S3Store, call: S3Call) -> HttpResponse:
     """Handle ListObjects, or ListObjectsV2 if the request has `list-type=2`."""
     query = call.query
     prefix = query.get("prefix", "")
     delimiter = query.get("delimiter", "")
     call.access.require("list", call.bucket, prefix)
     encode = name_encoder(call)
-    limit = call.number("max-keys", KEYS_MAX, KEYS_MAX)
+    limit = call.read_number("max-keys", KEYS_MAX, KEYS_MAX)
     is_v2 = query.get("list-type") == "2"
-    start_after = _start_of_v2(call) if is_v2 else _start_of_v1(call)
+    start_after = _read_v2_start(call) if is_v2 else _read_v1_start(call)
     page = Page(objects=(), prefixes=(), next=None)
     if limit:
         page = await store.coordinator.list(
@@ -57,22 +57,22 @@ async def list_objects(store: S3Store, call: S3Call) -> Answer:
         element("Name", call.bucket),
         element("Prefix", encode(prefix)),
         element("MaxKeys", limit),
-        *form_elements(call, encode, page.next is not None),
+        *page_elements(call, encode, page.next is not None),
     ]
-    elements += _fields_of_v2(call, page, encode) if is_v2 else _fields_of_v1(call, page, encode)
-    render_owner = owners_in(store, call.known_bucket)
+    elements += _v2_elements(call, page, encode) if is_v2 else _v1_elements(call, page, encode)
+    render_owner = make_owner_renderer(store, call.known_bucket)
     include_owner = call.is_true("fetch-owner") or not is_v2
     include_metadata = call.is_true("metadata")
     for entry in page.objects:
         extra_elements = render_owner(entry.notes) if include_owner else ""
         if include_metadata:
             extra_elements += metadata_elements(call, entry.key, entry)
-        elements.append(_entry(entry, encode(entry.key), extra_elements))
-    elements += group_elements(page.prefixes, encode)
-    return xml_answer("ListBucketResult", elements)
+        elements.append(_contents_element(entry, encode(entry.key), extra_elements))
+    elements += prefix_elements(page.prefixes, encode)
+    return xml_response("ListBucketResult", elements)
 
 
-def _start_of_v1(call: S3Call) -> str:
+def _read_v1_start(call: S3Call) -> str:
     """Return the V1 start key. A marker inside a common prefix skips that whole prefix."""
     marker = call.query.get("marker", "")
     delimiter = call.query.get("delimiter", "")
@@ -84,7 +84,7 @@ def _start_of_v1(call: S3Call) -> str:
     return marker
 
 
-def _fields_of_v1(call: S3Call, page: Page, encode: Encoder) -> list[str]:
+def _v1_elements(call: S3Call, page: Page, encode: KeyEncoder) -> list[str]:
     elements = [element("Marker", encode(call.query.get("marker", "")))]
     if page.next is not None and call.query.get("delimiter"):
         # Without a delimiter, clients continue from the last key instead.
@@ -92,13 +92,13 @@ def _fields_of_v1(call: S3Call, page: Page, encode: Encoder) -> list[str]:
     return elements
 
 
-def _start_of_v2(call: S3Call) -> str:
+def _read_v2_start(call: S3Call) -> str:
     """Return the V2 start key, from `continuation-token` or `start-after`."""
     token = call.query.get("continuation-token")
     return call.query.get("start-after", "") if not token else decode_token(token)
 
 
-def _fields_of_v2(call: S3Call, page: Page, encode: Encoder) -> list[str]:
+def _v2_elements(call: S3Call, page: Page, encode: KeyEncoder) -> list[str]:
     elements = [element("KeyCount", len(page.objects) + len(page.prefixes))]
     if "continuation-token" in call.query:
         elements.append(element("ContinuationToken", call.query["continuation-token"]))
@@ -109,13 +109,13 @@ def _fields_of_v2(call: S3Call, page: Page, encode: Encoder) -> list[str]:
     return elements
 
 
-def name_encoder(call: S3Call) -> Encoder:
+def name_encoder(call: S3Call) -> KeyEncoder:
     """Return the key encoder selected by `encoding-type`."""
     encoding_type = call.query.get("encoding-type")
     if encoding_type not in (None, "url"):
         raise invalid_argument("encoding-type must be url.")
     # A space becomes %20, because not all clients read a plus as a space.
-    return Name if encoding_type is None else lambda name: quote(name, safe="/-_.~*")
+    return ListedKey if encoding_type is None else lambda name: quote(name, safe="/-_.~*")
 
 
 def encode_token(key: str) -> str:
@@ -133,7 +133,7 @@ def decode_token(token: str) -> str:
     return key
 
 
-def form_elements(call: S3Call, encode: Encoder, is_truncated: bool) -> list[str]:
+def page_elements(call: S3Call, encode: KeyEncoder, is_truncated: bool) -> list[str]:
     """Return a listing's IsTruncated, Delimiter and EncodingType elements."""
     elements = [element("IsTruncated", is_truncated)]
     if delimiter := call.query.get("delimiter"):
@@ -143,12 +143,12 @@ def form_elements(call: S3Call, encode: Encoder, is_truncated: bool) -> list[str
     return elements
 
 
-def group_elements(prefixes: Iterable[str], encode: Encoder) -> list[str]:
-    names = (text(encode(prefix)) for prefix in prefixes)
+def prefix_elements(prefixes: Iterable[str], encode: KeyEncoder) -> list[str]:
+    names = (escape_text(encode(prefix)) for prefix in prefixes)
     return [f"<CommonPrefixes><Prefix>{name}</Prefix></CommonPrefixes>" for name in names]
 
 
-def checksum_kinds(meta: Mapping[str, str]) -> str:
+def checksum_type_elements(meta: Mapping[str, str]) -> str:
     """Return an object's ChecksumAlgorithm and ChecksumType elements."""
     elements = ""
     for name in meta:
@@ -159,10 +159,10 @@ def checksum_kinds(meta: Mapping[str, str]) -> str:
     return elements
 
 
-def _entry(entry: ListEntry, name: str, extra_elements: str) -> str:
+def _contents_element(entry: ListEntry, name: str, extra_elements: str) -> str:
     return (
-        f"<Contents><Key>{text(name)}</Key>"
+        f"<Contents><Key>{escape_text(name)}</Key>"
         f"<LastModified>{timestamp(entry.modified_ms)}</LastModified>"
-        f"<ETag>&quot;{etag_of(entry.etag)}&quot;</ETag>{checksum_kinds(entry.meta)}<Size>{entry.size}</Size>"
+        f"<ETag>&quot;{etag_of(entry.etag)}&quot;</ETag>{checksum_type_elements(entry.meta)}<Size>{entry.size}</Size>"
         f"<StorageClass>{storage_class_of(entry.meta)}</StorageClass>{extra_elements}</Contents>"
     )

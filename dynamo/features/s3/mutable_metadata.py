@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dynamo.features.s3.access.acls import acl_attribute, require_on_upload
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.tagging import tags_of_header
+from dynamo.features.s3.tagging import read_tagging_header
 from dynamo.features.tags.rules import TAGS
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import text_of
@@ -24,7 +24,7 @@ def read_upload_attributes(
     notes = store.locks.attributes_of_new_object(call, bucket.properties) | acl_attribute(
         store, call, bucket
     )
-    if tags := tags_of_header(call) if source is None else text_of(source.notes, TAGS):
+    if tags := read_tagging_header(call) if source is None else text_of(source.notes, TAGS):
         require_on_upload(call, "PutObjectTagging")
         notes[TAGS] = tags
     return notes

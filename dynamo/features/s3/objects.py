@@ -9,11 +9,11 @@ from msgspec.structs import replace
 from dynamo.errors import MissingChunks
 from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.checksums import checksum_type
-from dynamo.features.s3.copying import copy
+from dynamo.features.s3.copying import copy_object
 from dynamo.features.s3.encryption import (
     check_customer_key,
     encryption_headers,
-    read_key,
+    read_encryption_key,
     reject_sse_on_read,
 )
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
@@ -24,30 +24,30 @@ from dynamo.features.s3.storage_classes import (
     storage_class_headers,
 )
 from dynamo.features.s3.store import (
-    META,
+    META_HEADER_PREFIX,
     S3Store,
     checksums_of,
     new_version_headers,
     version_headers,
 )
-from dynamo.features.s3.stored_objects import find_allowed
+from dynamo.features.s3.stored_objects import find_authorized
 from dynamo.features.s3.tagging import tagging_headers
 from dynamo.features.s3.uploads import DEFAULT_TYPE, read_upload, store_object
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, etag_of, parts_count
 from dynamo.kernel.model.record import Version
-from dynamo.rest.conditional_requests import OF_WRITES, authorize_comparison, quote_tags
+from dynamo.rest.conditional_requests import WRITE_PRECONDITIONS, authorize_comparison, quote_etags
 from dynamo.rest.object_response import (
     ObjectReplaced,
-    Presentation,
+    ResponseOverrides,
     header_value,
     meta_headers,
-    serve_despite_replacement,
     serve_version,
+    serve_with_retries,
 )
 
-_OVERRIDES = {
+_OVERRIDDEN_HEADERS = {
     "response-cache-control": b"Cache-Control",
     "response-content-disposition": b"Content-Disposition",
     "response-content-encoding": b"Content-Encoding",
@@ -55,33 +55,33 @@ _OVERRIDES = {
     "response-expires": b"Expires",
 }
 _CONTENT_TYPE = "response-content-type"
-_OVERRIDING = frozenset((*_OVERRIDES, _CONTENT_TYPE))
+_OVERRIDE_PARAMETERS = frozenset((*_OVERRIDDEN_HEADERS, _CONTENT_TYPE))
 
 operations = Operations()
 
 
 @operations.route("PUT /bucket/key", "PutObject")
-async def put(store: S3Store, call: S3Call) -> Answer:
+async def put_object(store: S3Store, call: S3Call) -> HttpResponse:
     """Store an object, or copy one if the request names a source."""
     is_copy = b"x-amz-copy-source" in call.fields
     call.access.require("write", call.bucket, call.key, scope="unread" if is_copy else "one")
-    if not OF_WRITES.isdisjoint(call.fields):
+    if not WRITE_PRECONDITIONS.isdisjoint(call.fields):
         await authorize_comparison(call.request, call.bucket, call.key)
     if is_copy:
-        return await copy(store, call)
-    upload = read_upload(store, call, read_key(call))
+        return await copy_object(store, call)
+    upload = read_upload(store, call, read_encryption_key(call))
     if call.method == "POST":
-        upload = replace(upload, meta={**upload.meta, **store.events.meta_of_origin(call, None)})
+        upload = replace(upload, meta={**upload.meta, **store.events.origin_meta(call, None)})
     bucket = call.known_bucket
     notes = read_upload_attributes(store, call, bucket)
     write_result = await store_object(store, call, upload, notes)
     assert write_result.version is not None
-    headers = written_headers(call, write_result.version)
-    headers += store.expiry.of_object(bucket.properties, call.key, write_result.version)
-    return Answer(200, headers + new_version_headers(write_result.version_id))
+    headers = write_response_headers(call, write_result.version)
+    headers += store.expiry.expiration_headers(bucket.properties, call.key, write_result.version)
+    return HttpResponse(200, headers + new_version_headers(write_result.version_id))
 
 
-def written_headers(call: S3Call, version: Version) -> Headers:
+def write_response_headers(call: S3Call, version: Version) -> Headers:
     """Return the ETag, checksum and encryption headers of a write response."""
     return [
         (b"ETag", b'"%s"' % etag_of(version.etag).encode()),
@@ -94,34 +94,34 @@ def written_headers(call: S3Call, version: Version) -> Headers:
 @operations.route("HEAD /bucket/key", "GetObject", takes_version=True)
 @operations.route("GET /bucket/key?partNumber", "GetObject", takes_version=True)
 @operations.route("HEAD /bucket/key?partNumber", "GetObject", takes_version=True)
-async def get(store: S3Store, call: S3Call) -> Answer | None:
-    for name in OF_WRITES:
+async def get_object(store: S3Store, call: S3Call) -> HttpResponse | None:
+    for name in WRITE_PRECONDITIONS:
         if name in call.fields:
-            value = quote_tags(call.fields[name].decode("latin-1"))
+            value = quote_etags(call.fields[name].decode("latin-1"))
             call.request.head.fields[name] = (value or "").encode("latin-1")
 
-    async def read_and_serve() -> Answer | None:
-        read_result, version = await find_allowed(store, call, brief=True)
-        return await _serve(store, call, read_result, version)
+    async def read_and_serve() -> HttpResponse | None:
+        read_result, version = await find_authorized(store, call, brief=True)
+        return await _serve_object(store, call, read_result, version)
 
-    return await serve_despite_replacement(read_and_serve)
+    return await serve_with_retries(read_and_serve)
 
 
-async def _serve(
+async def _serve_object(
     store: S3Store, call: S3Call, read_result: ReadResult, version: Version
-) -> Answer | None:
+) -> HttpResponse | None:
     reject_sse_on_read(call)
     customer_key = check_customer_key(store, call, version)
     part_range = None
     wants_checksum = call.fields.get(b"x-amz-checksum-mode", b"").upper() == b"ENABLED"
     checksums = checksum_headers(version) if wants_checksum and b"range" not in call.fields else []
-    headers = meta_headers(version, META)
+    headers = meta_headers(version, META_HEADER_PREFIX)
     headers += encryption_headers(call, version) + redirect_headers(version)
     headers += version_headers(read_result.version_id) + storage_class_headers(version.meta)
     if version.notes:
-        headers += tagging_headers(version) + store.locks.headers_of(version)
+        headers += tagging_headers(version) + store.locks.response_headers(version)
     if not call.version_id:
-        headers += store.expiry.of_object(read_result.bucket.properties, call.key, version)
+        headers += store.expiry.expiration_headers(read_result.bucket.properties, call.key, version)
     if "partNumber" in call.query:
         part_range, part_checksum = await _find_part(store, call, read_result, version)
         if part_checksum and checksums:
@@ -131,11 +131,11 @@ async def _serve(
             headers.append((b"X-Amz-Mp-Parts-Count", b"%d" % count))
     headers += checksums
     content_type = version.content_type or DEFAULT_TYPE
-    if not _OVERRIDING.isdisjoint(call.query):
-        headers, content_type = _override(call, headers, content_type)
-    overrides = Presentation(
+    if not _OVERRIDE_PARAMETERS.isdisjoint(call.query):
+        headers, content_type = _apply_overrides(call, headers, content_type)
+    overrides = ResponseOverrides(
         etag=etag_of(version.etag),
-        stored=headers,
+        stored_headers=headers,
         part=part_range,
         head_has_ranges=True,
         customer_key=customer_key,
@@ -156,7 +156,7 @@ async def _find_part(
     """
     if b"range" in call.fields:
         raise invalid_request("Send either a Range or a partNumber, not both.")
-    part_number = call.number("partNumber", 0, 10**6)
+    part_number = call.read_number("partNumber", 0, 10**6)
     if part_number < 1:
         raise invalid_argument("partNumber must be 1 or more.")
     try:
@@ -173,7 +173,9 @@ async def _find_part(
     raise S3Error(416, "InvalidPartNumber", f"The object has no part {part_number}.")
 
 
-def _override(call: S3Call, stored_headers: Headers, content_type: str) -> tuple[Headers, str]:
+def _apply_overrides(
+    call: S3Call, stored_headers: Headers, content_type: str
+) -> tuple[Headers, str]:
     """Apply the `response-*` query parameters to the headers and the content type.
 
     Anonymous requests are rejected, so that a crafted URL cannot disguise a public object.
@@ -181,7 +183,7 @@ def _override(call: S3Call, stored_headers: Headers, content_type: str) -> tuple
     if call.access.is_limited and not call.access.key_id:
         raise invalid_request("Only a signed request can override response headers.")
     headers = dict(stored_headers)
-    for parameter, name in _OVERRIDES.items():
+    for parameter, name in _OVERRIDDEN_HEADERS.items():
         if parameter in call.query:
             headers[name] = header_value(call.query[parameter])
     return list(headers.items()), call.query.get(_CONTENT_TYPE) or content_type

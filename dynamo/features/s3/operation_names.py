@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-_NAMES = {
+_NAMES_BY_ROUTE = {
     "GET /": "ListBuckets",
     "PUT /bucket": "CreateBucket",
     "GET /bucket": "ListObjects",
@@ -19,7 +19,7 @@ _NAMES = {
     "GET /bucket/key?uploadId": "ListParts",
     "POST /bucket/key?uploadId": "CompleteMultipartUpload",
 }
-_OF_SETTINGS = {
+_SETTING_NAMES = {
     "accelerate": "BucketAccelerateConfiguration",
     "analytics": "BucketAnalyticsConfiguration",
     "intelligent-tiering": "BucketIntelligentTieringConfiguration",
@@ -35,7 +35,7 @@ _OF_SETTINGS = {
     "dynamo-mirror": "MirrorOffers",
 }
 
-OF_COPIES = {"PutObject": "CopyObject", "UploadPart": "UploadPartCopy"}
+COPY_OPERATIONS = {"PutObject": "CopyObject", "UploadPart": "UploadPartCopy"}
 """The operation names used when `x-amz-copy-source` is present."""
 
 
@@ -43,6 +43,8 @@ def name_operation(request: str, action: str) -> str:
     """Return the name of the operation for a `request` such as `GET /bucket/key?tagging`."""
     method = request.partition(" ")[0]
     sub_resources = request.partition("?")[2]
-    resource = _OF_SETTINGS.get(sub_resources) or re.sub("^(Get|Put|Head|Delete)", "", action)
+    resource = _SETTING_NAMES.get(sub_resources) or re.sub("^(Get|Put|Head|Delete)", "", action)
     has_own_verb = resource == action
-    return _NAMES.get(request) or (action if has_own_verb else method.capitalize() + resource)
+    return _NAMES_BY_ROUTE.get(request) or (
+        action if has_own_verb else method.capitalize() + resource
+    )

@@ -16,12 +16,12 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error, not_implemented
 from dynamo.features.s3.operation_names import name_operation
 from dynamo.features.s3.store import S3Store
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 
-Handler = Callable[[S3Store, S3Call], Awaitable[Answer | None]]
+Handler = Callable[[S3Store, S3Call], Awaitable[HttpResponse | None]]
 H = TypeVar("H", bound=Handler)
 
-_UNSUPPORTED = (
+_UNSUPPORTED_SUB_RESOURCES = (
     *("abac", "annotation", "default-storage-class", "metadataConfiguration", "metadataTable"),
     *("part", "renameObject", "restore", "select", "session", "torrent"),
 )
@@ -73,7 +73,7 @@ class OperationTable:
     def __init__(self, operations: Iterable[S3Operation]) -> None:
         self._by_route = {(op.method, op.path, op.sub_resources): op for op in operations}
         declared_names = (name for *_, names in self._by_route for name in names.split("&") if name)
-        self._sub_resources = frozenset((*declared_names, *_UNSUPPORTED, "versionId"))
+        self._sub_resources = frozenset((*declared_names, *_UNSUPPORTED_SUB_RESOURCES, "versionId"))
 
     def sub_resources_of(self, call: S3Call) -> list[str]:
         """Return a request's subresources and `versionId`, sorted by name.

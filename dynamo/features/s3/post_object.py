@@ -21,60 +21,64 @@ from dynamo.features.access.rules.signature_v4 import ClientSignature, read_scop
 from dynamo.features.s3 import objects
 from dynamo.features.s3.access.arguments import read_arguments
 from dynamo.features.s3.call import S3Call, check_object_key
-from dynamo.features.s3.errors import DECLARATION, XML, S3Error, invalid_argument
+from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION, S3Error, invalid_argument
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.validation.headers import check_headers
-from dynamo.features.s3.xml import child_text, element, parse
-from dynamo.http.errors import Answer
+from dynamo.features.s3.xml import child_text, element, parse_xml
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote
 from dynamo.kernel.model.names import decode_text
-from dynamo.rest.conditional_requests import OF_WRITES
-from dynamo.rest.forms.multipart import Form, FormPart, multipart_boundary, read_field
+from dynamo.rest.conditional_requests import WRITE_PRECONDITIONS
+from dynamo.rest.forms.multipart import FormPart, MultipartForm, multipart_boundary, read_field
 from dynamo.runtime.byte_source import ByteSource
 
-PARTS_MAX = 100
+FORM_FIELDS_MAX = 100
 """Maximum number of form fields."""
 
 FILENAMES_MAX = 10
 """Maximum `${filename}` substitutions per field, to bound memory use."""
 
-_HEADERS = re.compile(
+_HEADER_FIELD = re.compile(
     r"cache-control|content-(?:disposition|encoding|language|md5|type)|expires"
     r"|if-(?:none-)?match|x-minio-.+"
     r"|x-amz-(?!algorithm|content-sha256|credential|date|security-token|signature).+"
 )
 """Matches the form fields that map to request headers."""
 
-_KEPT = (*OF_WRITES, b"idempotency-key")
+_FORWARDED_HEADERS = (*WRITE_PRECONDITIONS, b"idempotency-key")
 """The request's own headers that apply to the upload."""
 
 _IGNORED_IF_EMPTY = ("content-md5", "if-match", "if-none-match")
-_SIGNED = ("awsaccesskeyid", "signature", "x-amz-credential", "x-amz-signature")
+_SIGNATURE_FIELDS = ("awsaccesskeyid", "signature", "x-amz-credential", "x-amz-signature")
 
 operations = Operations()
 
 
 @operations.route("POST /bucket", "PutObject")
-async def upload(store: S3Store, call: S3Call) -> Answer:
+async def post_object(store: S3Store, call: S3Call) -> HttpResponse:
     request = call.request
     boundary = multipart_boundary(request)
     if boundary is None:
         raise S3Error(
             412, "PreconditionFailed", "A POST to a bucket must have the type multipart/form-data."
         )
-    fields, file = await _read_fields(Form(request.body, boundary, PARTS_MAX, frozenset()))
+    fields, file = await _read_fields(
+        MultipartForm(request.body, boundary, FORM_FIELDS_MAX, frozenset())
+    )
     request.audit_note = AuditNote("PutObject", f"{call.bucket}/{fields['key']}")
     policy = _authenticate(call, fields)
     body: ByteSource = file
     if policy is not None:
         policy.check({**fields, "bucket": call.bucket}, store.coordinator.wall_ms() / 1000)
-        body = _Bounded(file, *policy.size_range())
+        body = _SizeLimitedBody(file, *policy.size_range())
     forwarded_headers = {
-        name: request.head.fields[name] for name in _KEPT if name in request.head.fields
+        name: request.head.fields[name]
+        for name in _FORWARDED_HEADERS
+        if name in request.head.fields
     }
     request.head.fields = {
-        **_headers(call, fields),
+        **_form_to_headers(call, fields),
         **forwarded_headers,
         b"host": request.head.fields.get(b"host", b""),
         b"transfer-encoding": b"chunked",  # The length of the file is not known yet.
@@ -86,17 +90,17 @@ async def upload(store: S3Store, call: S3Call) -> Answer:
     form_call.access.set_arguments(read_arguments(form_call))
     form_call.known_bucket = await store.coordinator.find_bucket(form_call.bucket)
     await access_of(request).load_file_owner(form_call.bucket, form_call.key)
-    return _answer(form_call, fields, await objects.put(store, form_call))
+    return _form_response(form_call, fields, await objects.put_object(store, form_call))
 
 
-async def _read_fields(form: Form) -> tuple[dict[str, str], FormPart]:
+async def _read_fields(form: MultipartForm) -> tuple[dict[str, str], FormPart]:
     """Return the fields that precede the file, by lowercase name, and the file part."""
     fields: dict[str, str] = {}
     async for part in form.parts():
         name = part.name.lower()
         if name == "file":
             if not fields.get("key"):
-                raise _missing("key")
+                raise _missing_field("key")
             # Some browsers send the path of the file. Only its last part is the name.
             filename = re.split(r"[/\\]", part.filename or "")[-1]
             return {k: v.replace("${filename}", filename) for k, v in fields.items()}, part
@@ -115,8 +119,8 @@ def _authenticate(call: S3Call, fields: Mapping[str, str]) -> FormPolicy | None:
     """
     encoded_policy = fields.get("policy")
     if encoded_policy is None:
-        if any(name in fields for name in _SIGNED):
-            raise _missing("policy")
+        if any(name in fields for name in _SIGNATURE_FIELDS):
+            raise _missing_field("policy")
         return None
     signature = _read_signature(fields, encoded_policy.encode())
     call.request.access = call.access.signed_by(signature, fields.get("x-amz-security-token", ""))
@@ -125,15 +129,15 @@ def _authenticate(call: S3Call, fields: Mapping[str, str]) -> FormPolicy | None:
 
 def _read_signature(fields: Mapping[str, str], policy: bytes) -> FormSignature:
     if "x-amz-signature" not in fields and "x-amz-credential" not in fields:
-        key_id = _field(fields, "awsaccesskeyid")
-        signature = _field(fields, "signature").encode()
+        key_id = _require_field(fields, "awsaccesskeyid")
+        signature = _require_field(fields, "signature").encode()
         return FormSignature(
             key_id, signature, lambda key: sign_v2(key, policy), SignatureV2.version
         )
-    key_id, scope = read_scope(_field(fields, "x-amz-credential").encode())
+    key_id, scope = read_scope(_require_field(fields, "x-amz-credential").encode())
     return FormSignature(
         key_id,
-        _field(fields, "x-amz-signature").encode(),
+        _require_field(fields, "x-amz-signature").encode(),
         lambda secret: sign(signing_key(secret, scope), policy),
         ClientSignature.version,
         _read_signing_time(fields.get("x-amz-date", ""), scope[:8].decode("latin-1")),
@@ -149,23 +153,23 @@ def _read_signing_time(amz_date: str, signed_day: str) -> float:
     return 0.0
 
 
-def _field(fields: Mapping[str, str], name: str) -> str:
+def _require_field(fields: Mapping[str, str], name: str) -> str:
     if not fields.get(name):
-        raise _missing(name)
+        raise _missing_field(name)
     return fields[name]
 
 
-def _headers(call: S3Call, fields: Mapping[str, str]) -> dict[bytes, bytes]:
+def _form_to_headers(call: S3Call, fields: Mapping[str, str]) -> dict[bytes, bytes]:
     """Return the headers of a PUT that would do the same as the form."""
     headers = {
         name.encode(): value.encode()
         for name, value in fields.items()
-        if _HEADERS.fullmatch(name) and (value or name not in _IGNORED_IF_EMPTY)
+        if _HEADER_FIELD.fullmatch(name) and (value or name not in _IGNORED_IF_EMPTY)
     }
     if "acl" in fields:
         headers[b"x-amz-acl"] = fields["acl"].encode()
     if "tagging" in fields:
-        tag_elements = parse(fields["tagging"].encode(), "Tagging", call).findall("TagSet/Tag")
+        tag_elements = parse_xml(fields["tagging"].encode(), "Tagging", call).findall("TagSet/Tag")
         tags = [
             (child_text(tag, "Key") or "", child_text(tag, "Value") or "") for tag in tag_elements
         ]
@@ -173,7 +177,9 @@ def _headers(call: S3Call, fields: Mapping[str, str]) -> dict[bytes, bytes]:
     return headers
 
 
-def _answer(call: S3Call, fields: Mapping[str, str], put_response: Answer) -> Answer:
+def _form_response(
+    call: S3Call, fields: Mapping[str, str], put_response: HttpResponse
+) -> HttpResponse:
     """Convert `put_response` according to the form's `success_action_*` fields."""
     etag = dict(put_response.headers)[b"ETag"].decode()
     path = call.request.path.decode("latin-1").rstrip("/")
@@ -182,19 +188,19 @@ def _answer(call: S3Call, fields: Mapping[str, str], put_response: Answer) -> An
     if _is_url(redirect_url):
         query = urlencode({"bucket": call.bucket, "key": call.key, "etag": etag})
         redirect_url += ("&" if "?" in redirect_url else "?") + query
-        return Answer(303, [(b"Location", redirect_url.encode()), *put_response.headers])
+        return HttpResponse(303, [(b"Location", redirect_url.encode()), *put_response.headers])
     headers = [(b"Location", location.encode()), *put_response.headers]
     status = fields.get("success_action_status")
     if status != "201":
-        return Answer(200 if status == "200" else 204, headers)
+        return HttpResponse(200 if status == "200" else 204, headers)
     elements = (
         element("Location", location),
         element("Bucket", call.bucket),
         element("Key", call.key),
         element("ETag", etag),
     )
-    body = DECLARATION + element("PostResponse", None, *elements).encode()
-    return Answer(201, [XML, *headers], body)
+    body = XML_DECLARATION + element("PostResponse", None, *elements).encode()
+    return HttpResponse(201, [XML_CONTENT_TYPE, *headers], body)
 
 
 def _is_url(text: str) -> bool:
@@ -206,7 +212,7 @@ def _is_url(text: str) -> bool:
     return is_plain and parts.scheme in ("http", "https") and bool(parts.netloc)
 
 
-def _missing(name: str) -> S3Error:
+def _missing_field(name: str) -> S3Error:
     return invalid_argument(
         f"Bucket POST must contain a field named '{name}'. If it is specified, please check the "
         "order of the fields."
@@ -214,28 +220,30 @@ def _missing(name: str) -> S3Error:
 
 
 @attrs.define(eq=False)
-class _Bounded:
+class _SizeLimitedBody:
     """A `ByteSource` that enforces a POST policy's content-length-range."""
 
     _source: ByteSource
-    _least: int
-    _most: int | None
-    _size: int = 0
+    _min_bytes: int
+    _max_bytes: int | None
+    _received_bytes: int = 0
 
     length = None
 
     async def read(self, size: int) -> bytes:
         """Return the next `size` bytes, fewer at the end. Raise `S3Error` for a wrong size."""
         data = await self._source.read(size)
-        self._size += len(data)
-        if self._most is not None and self._size > self._most:
+        self._received_bytes += len(data)
+        if self._max_bytes is not None and self._received_bytes > self._max_bytes:
             raise S3Error(
-                400, "EntityTooLarge", f"The policy allows a file of at most {self._most} bytes."
+                400,
+                "EntityTooLarge",
+                f"The policy allows a file of at most {self._max_bytes} bytes.",
             )
-        if len(data) < size and self._size < self._least:
+        if len(data) < size and self._received_bytes < self._min_bytes:
             raise S3Error(
                 400,
                 "EntityTooSmall",
-                f"The policy requires a file of at least {self._least} bytes.",
+                f"The policy requires a file of at least {self._min_bytes} bytes.",
             )
         return data

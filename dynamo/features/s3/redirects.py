@@ -9,13 +9,13 @@ from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import header_value
 
 REDIRECT_META = SYSTEM_META_PREFIX + "redirect"
-HEADER = "X-Amz-Website-Redirect-Location"
+REDIRECT_HEADER = "X-Amz-Website-Redirect-Location"
 BYTES_MAX = 2048
 
 
 def redirect_meta(call: S3Call) -> dict[str, str]:
     """Validate an upload's redirect header, and return it as metadata."""
-    location = call.header(HEADER.lower())
+    location = call.header(REDIRECT_HEADER.lower())
     if not location:
         return {}
     if len(location.encode()) > BYTES_MAX or not location.startswith(("/", "http://", "https://")):
@@ -29,4 +29,4 @@ def redirect_meta(call: S3Call) -> dict[str, str]:
 
 def redirect_headers(version: Version) -> Headers:
     location = version.meta.get(REDIRECT_META)
-    return [(HEADER.encode(), header_value(location))] if location else []
+    return [(REDIRECT_HEADER.encode(), header_value(location))] if location else []

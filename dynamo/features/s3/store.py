@@ -21,13 +21,13 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import http_date
 from dynamo.rest.write_headers import CONTENT_ENCODING, read_meta
-from dynamo.runtime.worker_threads import Run, run_here
+from dynamo.runtime.worker_threads import Executor, run_inline
 
-META = b"x-amz-meta-"
+META_HEADER_PREFIX = b"x-amz-meta-"
 META_BYTES_MAX = 2048
 """Maximum total size of user metadata names and values, as on AWS."""
 
-_BRIEF = RequestOptions(quorum="strict", brief=True)
+_BRIEF_READ = RequestOptions(quorum="strict", brief=True)
 
 
 @attrs.frozen(kw_only=True)
@@ -47,7 +47,7 @@ class S3Store:
     locks: LockHooks
     expiry: ExpiryHooks
     events: EventHooks
-    in_thread: Run = run_here
+    in_thread: Executor = run_inline
     """Runs computations over large bodies in another thread."""
 
     async def find(
@@ -58,13 +58,13 @@ class S3Store:
         Raise `NoSuchFile` or `S3Error` if it is missing or a delete marker. `brief` selects a
         metadata-only read.
         """
-        options = _BRIEF if brief else STRICT
+        options = _BRIEF_READ if brief else STRICT
         read_result = await self.coordinator.get(
             bucket, key, options=options, version_id=version_id
         )
         for version in read_result.record.versions:
             if is_delete_marker(version):
-                raise _deleted(read_result, version, is_named=bool(version_id))
+                raise _delete_marker_error(read_result, version, has_version_id=bool(version_id))
         siblings = read_result.record.siblings()
         if not siblings:
             if version_id:
@@ -73,10 +73,12 @@ class S3Store:
         return read_result, siblings[0]
 
 
-def _deleted(read_result: ReadResult, marker: Version, *, is_named: bool) -> S3Error:
+def _delete_marker_error(
+    read_result: ReadResult, marker: Version, *, has_version_id: bool
+) -> S3Error:
     """Return the error for an object whose version is a delete marker."""
     headers = [(b"X-Amz-Delete-Marker", b"true"), *version_headers(read_result.version_id)]
-    if not is_named:
+    if not has_version_id:
         return S3Error(404, "NoSuchKey", f"The object {read_result.key!r} was deleted.", headers)
     last_modified = http_date(wall_ms_of(marker.stamp) // 1000)
     headers += [(b"Allow", b"DELETE"), (b"Last-Modified", last_modified.encode())]
@@ -95,7 +97,7 @@ def new_version_headers(version_id: str) -> Headers:
 
 def stored_meta(fields: Mapping[bytes, bytes]) -> dict[str, str]:
     """Return the headers that are stored with an object, in the form of `Version.meta`."""
-    meta, size = read_meta(fields, META, _text)
+    meta, size = read_meta(fields, META_HEADER_PREFIX, _decode_header)
     if size > META_BYTES_MAX:
         raise S3Error(400, "MetadataTooLarge", f"Metadata has at most {META_BYTES_MAX} bytes.")
     if CONTENT_ENCODING in meta:
@@ -119,7 +121,7 @@ def checksums_of(version: Version) -> dict[str, str]:
     }
 
 
-def _text(value: bytes) -> str:
+def _decode_header(value: bytes) -> str:
     try:
         return value.decode()
     except UnicodeDecodeError:

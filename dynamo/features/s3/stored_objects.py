@@ -19,7 +19,7 @@ ObjectName = tuple[str, str, str]
 """(bucket, key, version ID). An empty ID means the current version."""
 
 
-async def find_allowed(
+async def find_authorized(
     store: S3Store,
     call: S3Call,
     action: str = "",
@@ -47,7 +47,7 @@ async def find_allowed(
     return read_result, version
 
 
-async def change_stored(
+async def update_metadata(
     store: S3Store,
     call: S3Call,
     read_result: ReadResult,
@@ -66,5 +66,5 @@ async def change_stored(
         version_id=call.version_id and read_result.version_id,
         current_id=read_result.version_id,
         attempt=read_attempt(call.request),
-        client_left=call.request.has_client_left,
+        client_left=call.request.check_client_left,
     )

@@ -7,25 +7,25 @@ Enabling one returns 501.
 from __future__ import annotations
 
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.errors import DECLARATION, XML, S3Error, not_implemented
+from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION, S3Error, not_implemented
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
-from dynamo.features.s3.xml import element, parse, xml_answer
-from dynamo.http.errors import Answer
+from dynamo.features.s3.xml import element, parse_xml, xml_response
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request_head import RequestHead
 
 _S3_CONTROL = b"/v20180820/"
 """Path prefix of the S3 Control API."""
 
-_EMPTY = {
+_DEFAULT_DOCUMENTS = {
     "accelerate": ("AccelerateConfiguration", ""),
     "logging": ("BucketLoggingStatus", ""),
     "requestPayment": ("RequestPaymentConfiguration", element("Payer", "BucketOwner")),
 }
 """The XML root and default content for each single-valued setting."""
 
-_LISTS = {
+_LIST_ROOTS = {
     "analytics": "ListBucketAnalyticsConfigurationResult",
     "intelligent-tiering": "ListBucketIntelligentTieringConfigurationsOutput",
     "inventory": "ListInventoryConfigurationsResult",
@@ -41,7 +41,7 @@ def is_for_s3_control(head: RequestHead) -> bool:
     return b"x-amz-account-id" in head.fields and head.path.startswith(_S3_CONTROL)
 
 
-def reject_s3_control() -> Answer:
+def reject_s3_control() -> HttpResponse:
     """Reject an S3 Control request with the error that makes Terraform fall back to S3 tagging."""
     error = element(
         "Error",
@@ -49,8 +49,8 @@ def reject_s3_control() -> Answer:
         element("Code", "MethodNotAllowed"),
         element("Message", "S3 Control is not supported. Use the S3 API."),
     )
-    body = DECLARATION + element("ErrorResponse", None, error).encode()
-    return Answer(405, [XML, (b"Allow", b"")], body)
+    body = XML_DECLARATION + element("ErrorResponse", None, error).encode()
+    return HttpResponse(405, [XML_CONTENT_TYPE, (b"Allow", b"")], body)
 
 
 @operations.route("GET /bucket?accelerate", "GetAccelerateConfiguration")
@@ -60,31 +60,31 @@ def reject_s3_control() -> Answer:
 @operations.route("GET /bucket?logging", "GetBucketLogging")
 @operations.route("GET /bucket?metrics", "GetMetricsConfiguration")
 @operations.route("GET /bucket?requestPayment", "GetBucketRequestPayment")
-async def get(store: S3Store, call: S3Call) -> Answer:
+async def get_unsupported(store: S3Store, call: S3Call) -> HttpResponse:
     """Report an unsupported feature as disabled."""
     call.access.require("configure", call.bucket)
-    name = _setting(call)
-    if name in _EMPTY:
-        root, content = _EMPTY[name]
-        return xml_answer(root, (content,))
-    if name in _LISTS and "id" not in call.query:
-        return xml_answer(_LISTS[name], (element("IsTruncated", False),))
+    name = _setting_name(call)
+    if name in _DEFAULT_DOCUMENTS:
+        root, content = _DEFAULT_DOCUMENTS[name]
+        return xml_response(root, (content,))
+    if name in _LIST_ROOTS and "id" not in call.query:
+        return xml_response(_LIST_ROOTS[name], (element("IsTruncated", False),))
     message = f"The bucket has no configuration of this kind: {name}."
     raise S3Error(404, "NoSuchConfiguration", message)
 
 
 @operations.route("PUT /bucket?logging", "PutBucketLogging")
 @operations.route("PUT /bucket?requestPayment", "PutBucketRequestPayment")
-async def put(store: S3Store, call: S3Call) -> Answer:
+async def put_unsupported(store: S3Store, call: S3Call) -> HttpResponse:
     """Accept only a configuration that leaves the feature disabled."""
     call.access.require("configure", call.bucket)
-    name = _setting(call)
-    root, content = _EMPTY[name]
-    document = parse(await read_document(store, call), root, call)
+    name = _setting_name(call)
+    root, content = _DEFAULT_DOCUMENTS[name]
+    document = parse_xml(await read_document(store, call), root, call)
     if "".join(element(child.tag, child.text) for child in document) != content:
         raise not_implemented(f"?{name} is not supported, and cannot be enabled.")
-    return Answer(200, [])
+    return HttpResponse(200, [])
 
 
-def _setting(call: S3Call) -> str:
-    return next(name for name in (*_EMPTY, *_LISTS) if name in call.query)
+def _setting_name(call: S3Call) -> str:
+    return next(name for name in (*_DEFAULT_DOCUMENTS, *_LIST_ROOTS) if name in call.query)

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from dynamo.features.access.rules.signature_v4 import FrameSigner
 from dynamo.features.s3.aws_chunked import FramedBody
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.checksums import DEFAULT
+from dynamo.features.s3.checksums import DEFAULT_ALGORITHM
 from dynamo.features.s3.digests import ObjectBody, read_digests
 from dynamo.features.s3.errors import S3Error, invalid_request, not_implemented
 from dynamo.features.s3.redirects import redirect_meta
@@ -23,14 +23,20 @@ from dynamo.http.request_body import read_all
 from dynamo.kernel.coordinator.requests import STRICT, Upload, WriteResult
 from dynamo.kernel.model.conditions import Condition
 from dynamo.kernel.model.formats.parts import etag_of
-from dynamo.rest.conditional_requests import OF_WRITES, admit_condition, quote_tags
+from dynamo.rest.conditional_requests import (
+    WRITE_PRECONDITIONS,
+    build_guarded_condition,
+    quote_etags,
+)
 from dynamo.rest.parameters import read_attempt
 from dynamo.runtime.byte_source import ByteSource
 
 DEFAULT_TYPE = "binary/octet-stream"
 DOCUMENT_BYTES_MAX = 64 * 1024
 
-_FRAMED = re.compile(rb"STREAMING-(UNSIGNED-PAYLOAD-TRAILER|AWS4-HMAC-SHA256-PAYLOAD(-TRAILER)?)")
+_STREAMING_PAYLOAD = re.compile(
+    rb"STREAMING-(UNSIGNED-PAYLOAD-TRAILER|AWS4-HMAC-SHA256-PAYLOAD(-TRAILER)?)"
+)
 _LENGTH = re.compile("[0-9]{1,18}")
 
 
@@ -41,10 +47,10 @@ def read_upload(
 
     `algorithm` forces a checksum algorithm, as the parts of a multipart upload require.
     """
-    content = _content(call, needs_length=True)
+    content = _open_body(call, needs_length=True)
     digests = read_digests(call)
-    if not (algorithm or digests.checksums or digests.announced):
-        algorithm = DEFAULT
+    if not (algorithm or digests.checksums or digests.trailer_algorithm):
+        algorithm = DEFAULT_ALGORITHM
     body = ObjectBody(content, digests, algorithm, store.in_thread)
     return Upload(
         body=body,
@@ -66,17 +72,17 @@ def store_object(
         options=STRICT,
         condition=read_condition(call),
         attempt=read_attempt(call.request),
-        client_left=call.request.has_client_left,
+        client_left=call.request.check_client_left,
         author=call.access.author(),
     )
 
 
 def read_condition(call: S3Call) -> Condition | None:
     """Return the precondition of a write, or None."""
-    if OF_WRITES.isdisjoint(call.fields):
-        return call.access.guard_of(call.bucket, call.key)
-    tags = quote_tags(call.header("if-match")), quote_tags(call.header("if-none-match"))
-    return admit_condition(call.request, call.bucket, call.key, *tags, etag_of)
+    if WRITE_PRECONDITIONS.isdisjoint(call.fields):
+        return call.access.write_guard(call.bucket, call.key)
+    tags = quote_etags(call.header("if-match")), quote_etags(call.header("if-none-match"))
+    return build_guarded_condition(call.request, call.bucket, call.key, *tags, etag_of)
 
 
 async def read_document(
@@ -93,13 +99,13 @@ async def read_document(
     """
     digests = read_digests(call, has_checksum=has_checksum)
     if needs_digest and not (
-        b"content-md5" in call.fields or digests.checksums or digests.announced
+        b"content-md5" in call.fields or digests.checksums or digests.trailer_algorithm
     ):
         raise invalid_request("Send the Content-MD5 or an x-amz-checksum header of the body.")
-    return await read_all(ObjectBody(_content(call), digests, None, store.in_thread), limit)
+    return await read_all(ObjectBody(_open_body(call), digests, None, store.in_thread), limit)
 
 
-def _content(call: S3Call, *, needs_length: bool = False) -> ByteSource:
+def _open_body(call: S3Call, *, needs_length: bool = False) -> ByteSource:
     """Return the body, decoding aws-chunked. If `needs_length`, reject one without a length."""
     fields = call.fields
     payload_hash = fields.get(b"x-amz-content-sha256", b"")
@@ -108,7 +114,7 @@ def _content(call: S3Call, *, needs_length: bool = False) -> ByteSource:
         is_framed = False  # The client is only forwarding a stored Content-Encoding.
     if payload_hash.startswith(b"STREAMING-"):
         is_framed = True
-        if _FRAMED.fullmatch(payload_hash) is None:
+        if _STREAMING_PAYLOAD.fullmatch(payload_hash) is None:
             payload_type = payload_hash.decode("latin-1")
             raise not_implemented(f"The payload type {payload_type} is not supported.")
     if not is_framed:

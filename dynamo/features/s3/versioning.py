@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from dynamo.features.s3.access.users import author_element, owners_in
+from dynamo.features.s3.access.users import author_element, make_owner_renderer
 from dynamo.features.s3.bucket_configuration import change_configuration
 from dynamo.features.s3.call import S3Call, check_version_id
 from dynamo.features.s3.errors import S3Error, invalid_argument, malformed_xml, not_implemented
 from dynamo.features.s3.listing import (
     KEYS_MAX,
-    Encoder,
-    checksum_kinds,
-    form_elements,
-    group_elements,
+    KeyEncoder,
+    checksum_type_elements,
     name_encoder,
+    page_elements,
+    prefix_elements,
 )
 from dynamo.features.s3.minio.listing_metadata import metadata_elements
 from dynamo.features.s3.operations import Operations
@@ -22,10 +22,10 @@ from dynamo.features.s3.storage_classes import (
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.validation.documents import is_disabled
-from dynamo.features.s3.xml import child_text, element, parse, xml_answer
+from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.features.versioning.listing import VersionPage, list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.authors import author_of
@@ -41,19 +41,19 @@ operations = Operations()
 
 
 @operations.route("GET /bucket?versioning", "GetBucketVersioning")
-async def get_versioning(store: S3Store, call: S3Call) -> Answer:
+async def get_versioning(store: S3Store, call: S3Call) -> HttpResponse:
     """Return the versioning status, which is omitted if versioning was never enabled."""
     call.access.require("see", call.bucket)
     properties = call.known_bucket.properties
     settings = {"Status": versioning_of(properties), "MfaDelete": properties.document(_MFA_DELETE)}
     elements = [element(name, value) for name, value in settings.items() if value]
-    return xml_answer("VersioningConfiguration", elements)
+    return xml_response("VersioningConfiguration", elements)
 
 
 @operations.route("PUT /bucket?versioning", "PutBucketVersioning")
-async def put_versioning(store: S3Store, call: S3Call) -> Answer:
+async def put_versioning(store: S3Store, call: S3Call) -> HttpResponse:
     """Enable or suspend versioning. Existing versions are retained."""
-    root = parse(await read_document(store, call), "VersioningConfiguration", call)
+    root = parse_xml(await read_document(store, call), "VersioningConfiguration", call)
     mfa_switches = [child for child in root if child.tag.lower() == "mfadelete"]
     if not all(map(is_disabled, mfa_switches)):
         raise not_implemented("MfaDelete in VersioningConfiguration is not supported.")
@@ -87,11 +87,11 @@ async def put_versioning(store: S3Store, call: S3Call) -> Answer:
         return {name: text for name, text in documents.items() if properties.document(name) != text}
 
     await change_configuration(store, call, edit)
-    return Answer(200, [])
+    return HttpResponse(200, [])
 
 
 @operations.route("GET /bucket?versions", "ListBucketVersions")
-async def list_versions(store: S3Store, call: S3Call) -> Answer:
+async def list_versions(store: S3Store, call: S3Call) -> HttpResponse:
     """List all versions of the objects in a bucket, the newest first for each object."""
     query = call.query
     prefix = query.get("prefix", "")
@@ -104,7 +104,7 @@ async def list_versions(store: S3Store, call: S3Call) -> Answer:
         if not key:
             raise invalid_argument("A version-id marker cannot be specified without a key marker.")
     encode = name_encoder(call)
-    limit = call.number("max-keys", KEYS_MAX, KEYS_MAX)
+    limit = call.read_number("max-keys", KEYS_MAX, KEYS_MAX)
     page = VersionPage(versions=(), prefixes=(), next=None)
     if limit:
         page = await list_file_versions(
@@ -123,13 +123,13 @@ async def list_versions(store: S3Store, call: S3Call) -> Answer:
         element("KeyMarker", encode(key)),
         element("VersionIdMarker", version_id),
         element("MaxKeys", limit),
-        *form_elements(call, encode, page.next is not None),
+        *page_elements(call, encode, page.next is not None),
     ]
     if page.next is not None:
         elements.append(element("NextKeyMarker", encode(page.next[0])))
         if page.next[1]:
             elements.append(element("NextVersionIdMarker", page.next[1]))
-    render_owner = owners_in(store, call.known_bucket)
+    render_owner = make_owner_renderer(store, call.known_bucket)
     include_metadata = call.is_true("metadata")
     for file_version in page.versions:
         metadata = ""
@@ -139,13 +139,17 @@ async def list_versions(store: S3Store, call: S3Call) -> Answer:
                 call, file_version.key, file_version.version, old_version_id=old_id
             )
         elements.append(
-            _entry(file_version, encode, render_owner(file_version.version.notes), metadata)
+            _version_element(
+                file_version, encode, render_owner(file_version.version.notes), metadata
+            )
         )
-    elements += group_elements(page.prefixes, encode)
-    return xml_answer("ListVersionsResult", elements)
+    elements += prefix_elements(page.prefixes, encode)
+    return xml_response("ListVersionsResult", elements)
 
 
-def _entry(file_version: FileVersion, encode: Encoder, owner: str, metadata: str) -> str:
+def _version_element(
+    file_version: FileVersion, encode: KeyEncoder, owner: str, metadata: str
+) -> str:
     version = file_version.version
     if file_version.is_delete_marker and (author := author_of(version)):
         owner = author_element(author)
@@ -160,7 +164,7 @@ def _entry(file_version: FileVersion, encode: Encoder, owner: str, metadata: str
         return element("DeleteMarker", None, *elements)
     elements += [
         element("ETag", f'"{etag_of(version.etag)}"'),
-        checksum_kinds(version.meta),
+        checksum_type_elements(version.meta),
         element("Size", version.size),
         element("StorageClass", storage_class_of(version.meta)),
         metadata,

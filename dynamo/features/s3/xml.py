@@ -9,26 +9,26 @@ from typing import TYPE_CHECKING
 from xml.etree import ElementTree
 from xml.sax.saxutils import escape
 
-from dynamo.features.s3.errors import DECLARATION, XML, S3Error
+from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION, S3Error
 from dynamo.features.s3.validation.documents import check_document
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.text.xml_tree import read_tree
 
 if TYPE_CHECKING:  # Error responses load this module also on nodes without an S3 port.
     from dynamo.features.s3.call import S3Call
 
 NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
-_UNFIT = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
+_ILLEGAL_CHAR = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
 """Matches characters that XML 1.0 cannot contain."""
 
-_NOT_PLAIN = re.compile("[^ -%'-;=?-\ud7ff]")
+_NEEDS_ESCAPE = re.compile("[^ -%'-;=?-\ud7ff]")
 """Matches a superset of the characters that `escape_text` escapes."""
 
-MARKS_MAX = 50_000
+XML_ITEMS_MAX = 50_000
 """Maximum XML tags and attributes per request, to bound parse time. Enough for 1000 deletes."""
 
 
-class Name(str):
+class ListedKey(str):
     """An object key in a listing, which must be escaped losslessly so that clients can request
     it."""
 
@@ -39,10 +39,10 @@ def element(name: str, value: object = None, *children: str) -> str:
     """Return an element with text, or with children. A value of None stands for no text."""
     if value is None and not children:
         return f"<{name}/>"
-    return f"<{name}>{'' if value is None else text(value)}{''.join(children)}</{name}>"
+    return f"<{name}>{'' if value is None else escape_text(value)}{''.join(children)}</{name}>"
 
 
-def text(value: object) -> str:
+def escape_text(value: object) -> str:
     """Escape a value for XML, replacing illegal characters with question marks.
 
     In a `ListedKey` they become character references, as on AWS, although some parsers reject
@@ -51,47 +51,47 @@ def text(value: object) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     string = str(value)
-    if not _NOT_PLAIN.search(string):  # Fast path: a listing has thousands of values.
+    if not _NEEDS_ESCAPE.search(string):  # Fast path: a listing has thousands of values.
         return string
     # A parser would read a bare carriage return as a line feed.
     string = escape(string, {"\r": "&#13;"})
-    return _UNFIT.sub(_reference if isinstance(value, Name) else "?", string)
+    return _ILLEGAL_CHAR.sub(_char_reference if isinstance(value, ListedKey) else "?", string)
 
 
-def _reference(match: re.Match[str]) -> str:
+def _char_reference(match: re.Match[str]) -> str:
     return f"&#{ord(match[0])};"
 
 
-def xml_answer(root_tag: str, children: Iterable[str]) -> Answer:
+def xml_response(root_tag: str, children: Iterable[str]) -> HttpResponse:
     """Return a response with one element of the S3 namespace."""
     body = f'<{root_tag} xmlns="{NAMESPACE}">{"".join(children)}</{root_tag}>'
-    return Answer(200, [XML], DECLARATION + body.encode())
+    return HttpResponse(200, [XML_CONTENT_TYPE], XML_DECLARATION + body.encode())
 
 
-def parse(
+def parse_xml(
     body: bytes,
     root_tag: str,
     call: S3Call | None = None,
     *,
-    error: str = "MalformedXML",
-    marks_max: int = MARKS_MAX,
+    error_code: str = "MalformedXML",
+    max_items: int = XML_ITEMS_MAX,
 ) -> ElementTree.Element:
     """Parse and validate an XML body, and return its root element without namespaces.
 
-    Raise `S3Error` with the code `error` for malformed XML, a wrong root, too many elements, a DTD
+    Raise `S3Error` with the code `error_code` for malformed XML, a wrong root, too many elements, a DTD
     or a schema violation (`validation.documents`). Unknown elements are recorded for `call`.
     """
     # Estimate attributes by quotes too, because object keys may contain many `=`.
     quotes = body.count(b'"') + body.count(b"'")
-    if body.count(b"<") + min(body.count(b"="), quotes // 2) > marks_max:
-        raise S3Error(400, error, "The body has too many elements.")
+    if body.count(b"<") + min(body.count(b"="), quotes // 2) > max_items:
+        raise S3Error(400, error_code, "The body has too many elements.")
     try:
         root = read_tree(body)
     except ValueError as parse_error:
-        raise S3Error(400, error, f"The body is not valid XML. It {parse_error}.") from None
+        raise S3Error(400, error_code, f"The body is not valid XML. It {parse_error}.") from None
     if root.tag != root_tag:
-        raise S3Error(400, error, f"The body must be a {root_tag} element.")
-    ignored_tags = check_document(root, error)
+        raise S3Error(400, error_code, f"The body must be a {root_tag} element.")
+    ignored_tags = check_document(root, error_code)
     if call is not None:
         for name in ignored_tags:
             call.record_ignored("element", name)

@@ -8,11 +8,18 @@ from typing import Annotated, TypeVar
 import attrs
 import msgspec
 
-from dynamo.errors import BadRequest, NoSuchBucket, NoSuchMember, NotReady, PeerFault, Refused
+from dynamo.errors import (
+    BadRequest,
+    NoSuchBucket,
+    NoSuchMember,
+    NotReady,
+    OperationRefused,
+    PeerFault,
+)
 from dynamo.features.scrub.messages import ScrubCursor, ScrubSlice
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, about, describe
+from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.model.formats.fragments import CONTENT_ID_BYTES
@@ -28,12 +35,16 @@ from dynamo.rest.parameters import read_query
 
 T = TypeVar("T")
 
-PARAMETERS: Named = {
-    "member": about(str, "A node or process in `/v1/cluster`. By default the one that answers."),
-    "bucket": about(str, "The only bucket to verify."),
-    "cursor": about(str, "The `cursor` of the last response."),
+PARAMETERS: ParameterTypes = {
+    "member": documented(
+        str, "A node or process in `/v1/cluster`. By default the one that answers."
+    ),
+    "bucket": documented(str, "The only bucket to verify."),
+    "cursor": documented(str, "The `cursor` of the last response."),
 }
-_NOT_POSSIBLE = Refused("not_alive", "The member is down. With `members_too_old`, upgrade it.")
+_MEMBER_UNAVAILABLE = OperationRefused(
+    "not_alive", "The member is down. With `members_too_old`, upgrade it."
+)
 
 
 class _DamagedFile(msgspec.Struct):
@@ -87,14 +98,16 @@ class ScrubApi:
     @describe(
         "Cluster",
         query=PARAMETERS,
-        answers={200: _ScrubbedSlice},
-        errors=(NoSuchMember, NoSuchBucket, _NOT_POSSIBLE),
+        responses={200: _ScrubbedSlice},
+        errors=(NoSuchMember, NoSuchBucket, _MEMBER_UNAVAILABLE),
     )
-    async def scrub_slice(self, request: Request) -> Answer:
+    async def scrub_slice(self, request: Request) -> HttpResponse:
         """Verify the next part of a member's disk, and queue any damage for repair."""
         params = read_query(request, PARAMETERS)
         view = self.kernel.cluster.view
-        cursor = _decode(params["cursor"], ScrubCursor) if params.get("cursor") else ScrubCursor()
+        cursor = (
+            _decode_token(params["cursor"], ScrubCursor) if params.get("cursor") else ScrubCursor()
+        )
         name = params.get("member", view.name)
         bucket_id = b""
         if "bucket" in params:
@@ -112,38 +125,40 @@ class ScrubApi:
             for file, fault in reply.files
             if file.bucket_id in buckets.by_id
         ]
-        next_cursor = None if reply.cursor is None else _encode(reply.cursor)
-        return json_answer(
+        next_cursor = None if reply.cursor is None else _encode_token(reply.cursor)
+        return json_response(
             _ScrubbedSlice(
                 next_cursor, reply.rows, reply.size, files, reply.tables, reply.is_refilling
             )
         )
 
     @app.route("/v1/scrub/files", methods=["POST"])
-    @describe("Cluster", body=_FileIds, answers={200: _FileStates})
-    async def get_file_states(self, request: Request) -> Answer:
+    @describe("Cluster", body=_FileIds, responses={200: _FileStates})
+    async def get_file_states(self, request: Request) -> HttpResponse:
         """Get the current redundancy of files that a scrub has found damaged."""
-        files = [_decode(file_id, FileRef) for file_id in (await read_json(request, _FileIds)).ids]
+        files = [
+            _decode_token(file_id, FileRef) for file_id in (await read_json(request, _FileIds)).ids
+        ]
         if any(len(f.bucket_id) != BASE_BYTES or len(f.content) > CONTENT_ID_BYTES for f in files):
-            raise _foreign_token()
+            raise _invalid_token_error()
         states: list[FileState] = [
             "degraded"
             if location.state == "healthy" and location.damaged_members
             else location.state
             for location in await self.kernel.redundancy.locator.locate(files)
         ]
-        return json_answer(_FileStates(states))
+        return json_response(_FileStates(states))
 
     def _require_member(self, name: str) -> None:
         view = self.kernel.cluster.view
         if name == view.name:
             return
-        if not (view.layout.knows(name) or may_be_up(view, name)):
+        if not (view.layout.has_member(name) or may_be_up(view, name)):
             raise NoSuchMember(name)
         if not may_be_up(view, name):
-            raise Refused("not_alive", f"{name} is down.")
+            raise OperationRefused("not_alive", f"{name} is down.")
         if UNKNOWN < view.protocol.version_of(name) < REDUNDANCY_REPORTS:
-            raise Refused("members_too_old", f"{name} needs release 0.5.0 or later.")
+            raise OperationRefused("members_too_old", f"{name} needs release 0.5.0 or later.")
 
 
 def _file_json(bucket: str, file: FileRef, fault: str) -> _DamagedFile:
@@ -151,20 +166,20 @@ def _file_json(bucket: str, file: FileRef, fault: str) -> _DamagedFile:
     version = version_id_of(key)
     version_id = None if version in ("", NULL) else version
     return _DamagedFile(
-        _encode(file), bucket, key.partition("\0")[0], version_id, not version, fault
+        _encode_token(file), bucket, key.partition("\0")[0], version_id, not version, fault
     )
 
 
-def _encode(value: object) -> str:
+def _encode_token(value: object) -> str:
     return urlsafe_b64encode(msgspec.msgpack.encode(value)).decode()
 
 
-def _decode(token: str, struct_type: type[T]) -> T:
+def _decode_token(token: str, struct_type: type[T]) -> T:
     try:
         return msgspec.msgpack.decode(urlsafe_b64decode(token), type=struct_type)
     except (ValueError, RecursionError, msgspec.MsgspecError):
-        raise _foreign_token() from None
+        raise _invalid_token_error() from None
 
 
-def _foreign_token() -> BadRequest:
+def _invalid_token_error() -> BadRequest:
     return BadRequest("bad_parameter", "Send a cursor or an id as GET /v1/scrub has returned it.")

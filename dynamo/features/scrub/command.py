@@ -12,24 +12,31 @@ from typing import Any
 import click
 
 from dynamo.client.completion import complete_member
-from dynamo.client.failure import BAD, NOT_ALLOWED, NOT_THERE, WARN, WRONG_USE, Failure
+from dynamo.client.failure import (
+    EXIT_CRITICAL,
+    EXIT_DENIED,
+    EXIT_NOT_FOUND,
+    EXIT_USAGE,
+    EXIT_WARNING,
+    Failure,
+)
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.paging import paginate
 from dynamo.client.paths import BUCKET_NAME
 from dynamo.client.session import Session, with_cluster
-from dynamo.client.terminal import Bar
-from dynamo.client.threads import work_on
-from dynamo.text.phrases import format_count, names, printable, size
+from dynamo.client.terminal import ProgressBar
+from dynamo.client.threads import run_in_threads
+from dynamo.text.phrases import format_count, printable, render_names, render_size
 
 Json = Mapping[str, Any]
 
-MEMBERS_AT_ONCE = 16
-IDS_AT_ONCE = 32
+MEMBER_CONCURRENCY = 16
+IDS_PER_REQUEST = 32
 POLL_S = 1.0
-REPAIR_S = 20.0
+REPAIR_TIMEOUT_S = 20.0
 """Seconds without a completed repair after which the command stops waiting."""
 
-NEWS_S = 10.0
+PROGRESS_INTERVAL_S = 10.0
 """Seconds between progress lines if the output is not a terminal."""
 
 _ADVICE = {
@@ -58,14 +65,14 @@ def command(session: Session, name: str | None, bucket: str | None) -> None:
     """
     client = session.client()
     members = _list_members(client, name)
-    with Bar(session.timing) as bar:
-        scrub = _Scrub(session, bar, bucket, len(members))
-        threads = min(len(members), MEMBERS_AT_ONCE)
-        work_on(members, lambda: partial(scrub.verify, session.client()), threads)
+    with ProgressBar(session.timing) as bar:
+        scrub = _ScrubRun(session, bar, bucket, len(members))
+        threads = min(len(members), MEMBER_CONCURRENCY)
+        run_in_threads(members, lambda: partial(scrub.verify, session.client()), threads)
         scrub.await_repairs(client)
     result = scrub.result()
     if name is None and bucket is None:
-        result["redundancy"] = client.ask("GET", "/v1/redundancy").json()
+        result["redundancy"] = client.request("GET", "/v1/redundancy").json()
     if session.as_json:
         click.echo(json.dumps(result, ensure_ascii=False))
     else:
@@ -75,7 +82,7 @@ def command(session: Session, name: str | None, bucket: str | None) -> None:
 
 def _list_members(client: NodeClient, name: str | None) -> list[str]:
     """Return the member processes of one node or of all, except those that have left the ring."""
-    nodes = client.cluster().json()["members"]
+    nodes = client.fetch_cluster().json()["members"]
     members = [
         process["name"]
         for node in nodes
@@ -86,23 +93,25 @@ def _list_members(client: NodeClient, name: str | None) -> list[str]:
     if not members:
         raise Failure(
             f"There is no node {printable(name or '')}. The members are "
-            f"{names([node['name'] for node in nodes])}. For a bucket, use --bucket.",
-            NOT_THERE,
+            f"{render_names([node['name'] for node in nodes])}. For a bucket, use --bucket.",
+            EXIT_NOT_FOUND,
         )
     return members
 
 
-class _Scrub:
+class _ScrubRun:
     """The progress and the findings of one run. Several threads call `verify`."""
 
-    def __init__(self, session: Session, bar: Bar, bucket: str | None, member_count: int) -> None:
+    def __init__(
+        self, session: Session, bar: ProgressBar, bucket: str | None, member_count: int
+    ) -> None:
         self._timing = session.timing
         self._bar = bar
-        self._members = member_count
+        self._member_count = member_count
         self._scope = {} if bucket is None else {"bucket": bucket}
         self._lock = Lock()
-        self._told_at = session.timing.now()
-        self._rows = self._bytes = self._finished = 0
+        self._reported_at = session.timing.now()
+        self._rows = self._bytes = self._finished_count = 0
         self._files: dict[str, dict[str, Any]] = {}
         self._tables = Counter[tuple[str, str]]()
         self._unverified: dict[str, str] = {}
@@ -112,23 +121,23 @@ class _Scrub:
 
         def fetch(position: dict[str, str]) -> NodeAnswer:
             query = {"member": member, "cursor": "", **self._scope, **position}
-            return client.ask("GET", "/v1/scrub", query)
+            return client.request("GET", "/v1/scrub", query)
 
         try:
             for response in paginate(fetch, parameter="cursor", field="cursor"):
                 with self._lock:
-                    self._add(member, response.json())
+                    self._add_slice(member, response.json())
         except Failure as failure:
             if failure.code == "no_such_route":
                 raise Failure("This node cannot scrub on request. Upgrade it first.") from None
-            if failure.exit_code in (NOT_ALLOWED, WRONG_USE) or failure.code == "no_such_bucket":
+            if failure.exit_code in (EXIT_DENIED, EXIT_USAGE) or failure.code == "no_such_bucket":
                 raise
             self._unverified[member] = failure.message
 
-    def _add(self, member: str, page: Json) -> None:
+    def _add_slice(self, member: str, page: Json) -> None:
         self._rows += page["rows"]
         self._bytes += page["bytes"]
-        self._finished += page["cursor"] is None
+        self._finished_count += page["cursor"] is None
         self._tables.update({(member, table): count for table, count in page["tables"].items()})
         if page["refilling"]:
             self._unverified[member] = "It does not have all its replicas yet. Run `dynamo wait`."
@@ -139,36 +148,39 @@ class _Scrub:
                 file_id, {**file, "state": "degraded", "faults": {}}
             )
             damaged_file["faults"][member] = fault
-        self._show(
-            f"Verified {size(self._bytes)} and {format_count(self._rows, 'row')}; "
-            f"{self._finished} of {format_count(self._members, 'disk')} done; "
+        self._show_progress(
+            f"Verified {render_size(self._bytes)} and {format_count(self._rows, 'row')}; "
+            f"{self._finished_count} of {format_count(self._member_count, 'disk')} done; "
             f"{format_count(len(self._files), 'damaged file')}."
         )
 
-    def _show(self, message: str) -> None:
+    def _show_progress(self, message: str) -> None:
         self._bar.show(message)
-        if not self._bar.visible and self._timing.now() >= self._told_at + NEWS_S:
-            self._told_at = self._timing.now()
+        if (
+            not self._bar.is_visible
+            and self._timing.now() >= self._reported_at + PROGRESS_INTERVAL_S
+        ):
+            self._reported_at = self._timing.now()
             click.echo(message, err=True)
 
     def await_repairs(self, client: NodeClient) -> None:
         """Update the state of each damaged file, for as long as repairs make progress."""
         pending = list(self._files)
-        deadline = self._timing.now() + REPAIR_S
+        deadline = self._timing.now() + REPAIR_TIMEOUT_S
         while pending:
-            self._show(f"Repairing {format_count(len(pending), 'file')}.")
+            self._show_progress(f"Repairing {format_count(len(pending), 'file')}.")
             self._timing.sleep(POLL_S)
-            for start in range(0, len(pending), IDS_AT_ONCE):
-                self._update_states(client, pending[start : start + IDS_AT_ONCE])
+            for start in range(0, len(pending), IDS_PER_REQUEST):
+                self._update_states(client, pending[start : start + IDS_PER_REQUEST])
             degraded_ids = [
                 file_id for file_id in pending if self._files[file_id]["state"] == "degraded"
             ]
             if len(degraded_ids) < len(pending):
-                deadline = self._timing.now() + REPAIR_S
+                deadline = self._timing.now() + REPAIR_TIMEOUT_S
             pending = degraded_ids if self._timing.now() < deadline else []
 
     def _update_states(self, client: NodeClient, ids: Sequence[str]) -> None:
-        states = client.ask("POST", "/v1/scrub/files", body={"ids": ids}).json()["states"]
+        states = client.request("POST", "/v1/scrub/files", body={"ids": ids}).json()["states"]
         for file_id, state in zip(ids, states, strict=True):
             self._files[file_id]["state"] = "repaired" if state == "healthy" else state
 
@@ -186,9 +198,9 @@ class _Scrub:
 def _exit_status(result: Json) -> int:
     redundancy = result.get("redundancy", {"state": "healthy", "settled": True})
     if {"lost", "unavailable"} & {subject["state"] for subject in (*result["files"], redundancy)}:
-        return BAD
+        return EXIT_CRITICAL
     is_clean = not (result["files"] or result["tables"] or result["unverified"])
-    return 0 if is_clean and redundancy["settled"] else WARN
+    return 0 if is_clean and redundancy["settled"] else EXIT_WARNING
 
 
 def _print_result(result: Json) -> None:
@@ -209,7 +221,7 @@ def _print_result(result: Json) -> None:
     states = Counter(file["state"] for file in result["files"])
     counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
     click.echo(
-        f"Verified {size(result['bytes'])} and {format_count(result['rows'], 'row')}. "
+        f"Verified {render_size(result['bytes'])} and {format_count(result['rows'], 'row')}. "
         f"Damaged files: {counts or 'none'}."
     )
     if redundancy := result.get("redundancy"):

@@ -14,7 +14,7 @@ from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.redundancy.holdings import FILE_TABLES, ReferencedFile, read_page
 from dynamo.kernel.repair.table_checks import CHECKS, check_table
 from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX
-from dynamo.kernel.storage.records.chunk_references import references
+from dynamo.kernel.storage.records.chunk_references import count_references
 from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
 from dynamo.kernel.storage.records.row_repair import read_from_device
 from dynamo.kernel.wire.redundancy_messages import FileRef, InspectFiles
@@ -27,17 +27,19 @@ FILES_MAX = 500
 """A slice ends early after this many damaged files."""
 
 
-def answer_slice(kernel: Kernel, codes: ErasureCoding, op: ScrubSlice) -> Deferred[SliceReply]:
+def handle_slice(kernel: Kernel, codes: ErasureCoding, op: ScrubSlice) -> Deferred[SliceReply]:
     deadline = kernel.env.reactor.seconds() + SLICE_S
-    return Deferred.fromCoroutine(_Slice(kernel, codes, op.bucket_id, deadline).run(op.cursor))
+    return Deferred.fromCoroutine(
+        _SliceScrubber(kernel, codes, op.bucket_id, deadline).run(op.cursor)
+    )
 
 
 @attrs.define(eq=False, slots=False)
-class _Slice:
+class _SliceScrubber:
     kernel: Kernel
     codes: ErasureCoding
     bucket_id: bytes
-    until: float
+    deadline: float
     rows: int = 0
     size: int = 0
     files: dict[FileRef, str] = attrs.field(factory=dict)
@@ -49,7 +51,7 @@ class _Slice:
 
     @property
     def _is_over(self) -> bool:
-        return self.kernel.env.reactor.seconds() >= self.until or len(self.files) >= FILES_MAX
+        return self.kernel.env.reactor.seconds() >= self.deadline or len(self.files) >= FILES_MAX
 
     async def run(self, cursor: ScrubCursor) -> SliceReply:
         view = self.kernel.cluster.view
@@ -57,7 +59,7 @@ class _Slice:
         if not (0 <= cursor.stage < len(stages) and cursor.chunks >= 0):
             raise BadRequest("bad_parameter", "The cursor does not belong to this scrub.")
         if not view.joined:
-            raise NotReady(view.why_not_joined())
+            raise NotReady(view.not_joined_reason())
         if self.bucket_id and self.bucket_id not in self._records.buckets.by_id:
             raise NotReady(f"{view.name} does not know the bucket yet.")
         while cursor.stage < len(stages) and not self._is_over:
@@ -78,9 +80,9 @@ class _Slice:
         self.tables += Counter({table: len(page.corrupt)})
         if page.corrupt and table == "hints":
             self.kernel.background.runner.hurry("scrub")  # Only a full pass can restore hints.
-        if page.following is None:
+        if page.next_start is None:
             return ScrubCursor(cursor.stage + 1)
-        return ScrubCursor(cursor.stage, b"", page.following)
+        return ScrubCursor(cursor.stage, b"", page.next_start)
 
     async def _verify_files(self, table: str, cursor: ScrubCursor) -> ScrubCursor:
         records = self._records
@@ -98,21 +100,21 @@ class _Slice:
             ]
             for index in range(cursor.chunks if row == cursor.row else 0, len(chunks)):
                 if not await self._verify_chunk(*chunks[index]) and table == FRAGMENTS:
-                    self.codes.rebalance.look_at(bucket_id, row)
+                    self.codes.rebalance.schedule_repair(bucket_id, row)
                 if self._is_over:
                     return ScrubCursor(cursor.stage, bucket_id, row, index + 1)
             self.rows += 1
             for reference in files:
                 if reference.is_corrupt:
                     self._report_row(table, row, reference)
-        if page.following is None:
+        if page.next_start is None:
             return ScrubCursor(cursor.stage, bucket_id + b"\0")
-        return ScrubCursor(cursor.stage, bucket_id, page.following)
+        return ScrubCursor(cursor.stage, bucket_id, page.next_start)
 
     def _report_row(self, table: str, row: bytes, reference: ReferencedFile) -> None:
         if table == FRAGMENTS:
             self.tables[table] += 1
-            self.codes.rebalance.look_at(reference.file.bucket_id, row)
+            self.codes.rebalance.schedule_repair(reference.file.bucket_id, row)
         else:
             self.files[reference.file] = "The record is corrupt."
             self._repair.record_corrupt(reference.file.bucket_id, reference.file.key)
@@ -122,7 +124,9 @@ class _Slice:
         try:
             data = await self._records.chunks.read(digest)
         except StorageFault as error:
-            if not references(self._records.engine.view(), digest) and await self._is_freed(file):
+            if not count_references(self._records.engine.view(), digest) and await self._is_freed(
+                file
+            ):
                 return True
             self._repair.chunk_corrupt(digest, error)
             self.files.setdefault(file, _describe_fault(error))
@@ -133,7 +137,7 @@ class _Slice:
 
     async def _is_freed(self, file: FileRef) -> bool:
         """Return True if a file was deleted, moved or erasure-coded since its row was read."""
-        reply = await self.kernel.redundancy.locator.answer(InspectFiles((file,)))
+        reply = await self.kernel.redundancy.locator.handle_inspect(InspectFiles((file,)))
         return not any(shard.damaged for shard in reply.holdings[0].shards)
 
     async def _verify_placement(self, files: list[FileRef]) -> None:
@@ -143,8 +147,8 @@ class _Slice:
         for location in await locator.locate(misplaced_files, SLICE_S):
             if location.state not in ("healthy", "deleted"):
                 self.files[location.file] = "Fragments are missing."
-                self.codes.rebuilding.add((location.file.bucket_id, location.file.key))
-                if not self.kernel.background.inventory.last.findings:
+                self.codes.rebuilding.enqueue((location.file.bucket_id, location.file.key))
+                if not self.kernel.background.inventory.last_scan.findings:
                     self.kernel.background.inventory.invalidate()
 
 

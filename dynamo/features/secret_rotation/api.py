@@ -8,10 +8,10 @@ import attrs
 import msgspec
 
 from dynamo.config.client_certificates import client_authorities
-from dynamo.errors import Refused
+from dynamo.errors import OperationRefused
 from dynamo.features.secret_rotation.rules import DROP
-from dynamo.features.secret_rotation.service import SecretChanges
-from dynamo.http.errors import Answer, json_answer
+from dynamo.features.secret_rotation.service import SecretRotator
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
@@ -19,7 +19,7 @@ from dynamo.kernel.hosts import host_of
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 
-_NOT_CHANGED = Refused("secret_not_changed", "The secret cannot be changed now.")
+_NOT_CHANGED = OperationRefused("secret_not_changed", "The secret cannot be changed now.")
 
 
 class _SecretRotation(msgspec.Struct, forbid_unknown_fields=True):
@@ -56,59 +56,61 @@ class _ClusterAuthority(msgspec.Struct):
 
 @attrs.define(eq=False)
 class SecretApi:
-    changes: SecretChanges
+    changes: SecretRotator
     cluster: str
 
     app = ApiRoutes()
 
     @app.route("/v1/secret", methods=["GET"])
-    @describe("Cluster", answers={200: _SecretState})
-    async def get_secret_change(self, request: Request) -> Answer:
+    @describe("Cluster", responses={200: _SecretState})
+    async def get_secret_change(self, request: Request) -> HttpResponse:
         """Get the state of the latest rotation of the cluster secret."""
         read_query(request, NO_PARAMETERS)
         return await self._describe()
 
     @app.route("/v1/secret/rotate", methods=["POST"])
-    @describe("Cluster", body=_SecretRotation, answers={200: _SecretState}, errors=(_NOT_CHANGED,))
-    async def rotate_secret(self, request: Request) -> Answer:
+    @describe(
+        "Cluster", body=_SecretRotation, responses={200: _SecretState}, errors=(_NOT_CHANGED,)
+    )
+    async def rotate_secret(self, request: Request) -> HttpResponse:
         """Start rotating the cluster secret in the background, unless a rotation is running."""
-        await self.changes.begin((await read_json(request, _SecretRotation)).without)
+        await self.changes.start_rotation((await read_json(request, _SecretRotation)).without)
         return await self._describe()
 
     @app.route("/v1/secret/ca", methods=["GET"])
-    @describe("Cluster", answers={200: _ClusterAuthority})
-    async def get_ca(self, request: Request) -> Answer:
+    @describe("Cluster", responses={200: _ClusterAuthority})
+    async def get_ca(self, request: Request) -> HttpResponse:
         """Get the CA with which a client of a load balancer can verify the nodes behind it."""
         read_query(request, NO_PARAMETERS)
-        ca = client_authorities(self.changes.own.certificate_secrets, self.cluster)
-        return json_answer(_ClusterAuthority(ca.decode()))
+        ca = client_authorities(self.changes.local_secrets.certificate_secrets, self.cluster)
+        return json_response(_ClusterAuthority(ca.decode()))
 
     @app.route("/v1/secret/ca", methods=["DELETE"])
-    @describe("Cluster", answers={200: _SecretState}, errors=(_NOT_CHANGED,))
-    async def drop_former_ca(self, request: Request) -> Answer:
+    @describe("Cluster", responses={200: _SecretState}, errors=(_NOT_CHANGED,))
+    async def drop_former_ca(self, request: Request) -> HttpResponse:
         """Retire the CA of an earlier secret. Clients must already trust `next_ca`."""
         read_query(request, NO_PARAMETERS)
         await self.changes.drop_authority()
         return await self._describe()
 
-    async def _describe(self) -> Answer:
+    async def _describe(self) -> HttpResponse:
         change = self.changes.latest
-        local_secrets = self.changes.own
+        local_secrets = self.changes.local_secrets
         if change is None:
-            return json_answer(_SecretState(0, {}, (), [], None))
-        excluded_hosts = self.changes.excluded_from(change)
-        replies = await self.changes.ask_all(excluded_hosts)
+            return json_response(_SecretState(0, {}, (), [], None))
+        excluded_hosts = self.changes.excluded_hosts(change)
+        replies = await self.changes.query_members(excluded_hosts)
         waits_for = {
             host_of(name): "It does not respond." if reply is None else reply.obstacle
             for name, reply in replies.items()
-            if reply is None or not change.is_taken(reply.fingerprints)
+            if reply is None or not change.is_step_complete(reply.fingerprints)
         }
         configured_hosts = {
             host_of(name) for name, reply in replies.items() if reply and reply.is_configured
         }
         next_ca = None
         if change.step == DROP and change.sealed_for_clients and local_secrets.certificate_secrets:
-            next_ca = client_authorities(local_secrets.present.secrets[:1], self.cluster).decode()
+            next_ca = client_authorities(local_secrets.current.secrets[:1], self.cluster).decode()
         state = _SecretState(
             change.step,
             waits_for,
@@ -117,4 +119,4 @@ class SecretApi:
             next_ca,
             bool(change.recipients),
         )
-        return json_answer(state)
+        return json_response(state)

@@ -12,7 +12,7 @@ from dynamo.client.failure import Failure
 from dynamo.client.login import read_login, store_login
 from dynamo.client.option_types import SECONDS
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
-from dynamo.text.phrases import names, printable
+from dynamo.text.phrases import printable, render_names
 
 Json = Mapping[str, Any]
 
@@ -42,14 +42,14 @@ def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool
     running, the command waits for it.
     """
     client = session.client()
-    if client.ask("GET", "/v1/secret").json()["step"] in (0, 3):
+    if client.request("GET", "/v1/secret").json()["step"] in (0, 3):
         confirm(
             "Rotate the cluster secret? Each node will store the new one in its data directory, "
             "next to the encrypted files. New nodes will need it to join.",
             yes,
         )
     # A retry could start a second rotation.
-    response = client.ask("POST", "/v1/secret/rotate", body={"without": without}, repeat=False)
+    response = client.request("POST", "/v1/secret/rotate", body={"without": without}, repeat=False)
     deadline = session.timing.now() + timeout
     printed_step = 0
     while True:
@@ -62,12 +62,13 @@ def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool
         if session.timing.now() >= deadline:
             raise Failure(_explain_wait(state))
         session.timing.sleep(POLL_S)
-        response = client.ask("GET", "/v1/secret")
-    session.print_or_say(response, _explain_end(state))
+        response = client.request("GET", "/v1/secret")
+    session.report_result(response, _explain_completion(state))
     if state["without"] and not state.get("is_withheld"):
         raise Failure(
-            f"{printable(names(state['without']))} may have the new secret, because a node with "
-            "release 0.4 handled the rotation. Upgrade the other nodes, and run the command again."
+            f"{printable(render_names(state['without']))} may have the new secret, because a "
+            "node with release 0.4 handled the rotation. Upgrade the other nodes, and run "
+            "the command again."
         )
 
 
@@ -84,21 +85,21 @@ def _explain_wait(state: Json) -> str:
     )
 
 
-def _explain_end(state: Json) -> str:
+def _explain_completion(state: Json) -> str:
     lines = [
         "The cluster has a new secret. It is in secrets/cluster in the data directory of each "
         "node. Make a copy, and keep the old secret too: earlier snapshots of disks need it."
     ]
     if state["configured"]:
         lines.append(
-            f"Also update the configuration of {printable(names(state['configured']))}. No "
+            f"Also update the configuration of {printable(render_names(state['configured']))}. No "
             "restart is needed, but a node with an empty data directory cannot join with the old "
             "secret."
         )
     if state["without"]:
         lines.append(
-            f"Before {printable(names(state['without']))} can rejoin, replace the old secret "
-            "there, in secrets/cluster or in the configuration."
+            f"Before {printable(render_names(state['without']))} can rejoin, replace the old "
+            "secret there, in secrets/cluster or in the configuration."
         )
     if state["next_ca"]:
         lines.append(
@@ -119,7 +120,7 @@ def drop_ca(session: Session, yes: bool) -> None:
     Afterwards distribute the file again, so that clients stop trusting the old CA.
     """
     client = session.client()
-    ca = client.ask("GET", "/v1/secret").json()["next_ca"]
+    ca = client.request("GET", "/v1/secret").json()["next_ca"]
     if ca is None:
         click.echo("There is no earlier CA to retire.", err=True)
         return
@@ -128,7 +129,7 @@ def drop_ca(session: Session, yes: bool) -> None:
     is_saved_ca = bool(saved_login.ca) and saved_login.ca == session.login.ca
     if is_saved_ca:  # Trust both CAs, so that the login works even if the request fails.
         store_login(saved_login._replace(ca=saved_login.ca + ca))
-    client.ask("DELETE", "/v1/secret/ca")
+    client.request("DELETE", "/v1/secret/ca")
     if is_saved_ca:
         # Imported lazily, so that help starts without the cryptography package.
         from dynamo.config.client_certificates import other_authorities

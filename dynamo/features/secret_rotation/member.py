@@ -15,7 +15,7 @@ from dynamo.features.secret_rotation.rules import fingerprint
 from dynamo.kernel.assembly.kernel import Kernel
 
 
-class OwnSecrets:
+class MemberSecrets:
     """This member's current cluster secrets, which may differ from those it started with."""
 
     def __init__(self, kernel: Kernel, preparation: Preparation, sealing: SealingKeys) -> None:
@@ -24,13 +24,13 @@ class OwnSecrets:
         self._sealing = sealing
         self._cluster = preparation.config.cluster
         stored_secrets = preparation.rotated
-        self.present = replace(stored_secrets, secrets=self._cluster.secrets)
+        self.current = replace(stored_secrets, secrets=self._cluster.secrets)
         self.certificate_secrets = preparation.certificate_secrets
         self.on_change: Callable[[], object] = lambda: None
         """Called when the client-facing TLS certificate may need to be reissued."""
         self.fault = ""
         """Why this member could not apply the current rotation step, or ""."""
-        self._remember_former()
+        self._retain_former_secrets()
 
     @property
     def obstacle(self) -> str:
@@ -44,16 +44,16 @@ class OwnSecrets:
         return ""
 
     @property
-    def is_configured_former(self) -> bool:
+    def has_retired_config(self) -> bool:
         """True if the configuration contains a retired secret."""
-        return not set(self._preparation.configured_secrets).isdisjoint(self.present.former)
+        return not set(self._preparation.configured_secrets).isdisjoint(self.current.former)
 
     def describe(self) -> SecretsReply:
-        fingerprints = tuple(map(fingerprint, self.present.secrets))
+        fingerprints = tuple(map(fingerprint, self.current.secrets))
         is_configured = bool(self._preparation.configured_secrets)
         return SecretsReply(fingerprints, self.obstacle or self.fault, is_configured)
 
-    def take(self, new_secrets: RotatedSecrets) -> None:
+    def apply(self, new_secrets: RotatedSecrets) -> None:
         """Store these secrets, and use them. Raise `ConfigError` if they cannot be stored."""
         folder = self._preparation.folder
         name = self._cluster.name
@@ -65,19 +65,19 @@ class OwnSecrets:
             store_member_authorities(folder, new_secrets.secrets, name)
             if client_secrets:
                 folder.write("ca.pem", client_authorities(client_secrets, name).decode())
-        previous = self.present
-        self.present = new_secrets
+        previous = self.current
+        self.current = new_secrets
         self.certificate_secrets = client_secrets
         if new_secrets.secrets != previous.secrets:
             self._sealing.cluster_secrets = new_secrets.secrets
-            self._remember_former()
+            self._retain_former_secrets()
             self._kernel.use_secrets(new_secrets.secrets)
         self.on_change()
 
-    def _remember_former(self) -> None:
+    def _retain_former_secrets(self) -> None:
         """Keep retired secrets for decryption and context tokens, but not for peer
         authentication."""
-        self._sealing.former_secrets = former_secrets = self.present.former
+        self._sealing.former_secrets = former_secrets = self.current.former
         # Clients may hold context tokens from before the last rotation, which can have two rounds.
         self._kernel.coordinator.tokens.use_secrets(
             [*self._sealing.cluster_secrets, *former_secrets[:2]]

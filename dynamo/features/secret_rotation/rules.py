@@ -62,7 +62,7 @@ class SecretChange(msgspec.Struct, frozen=True, array_like=True):
             return change
         return replace(change, new=b"") if self.step == ACCEPT else replace(change, is_exposed=True)
 
-    def excluded_of(self, members: Collection[str]) -> tuple[str, ...]:
+    def list_excluded(self, members: Collection[str]) -> tuple[str, ...]:
         """Return the excluded hosts, and those of `members` that joined after the exclusion."""
         if not self.recipients or self.step == DROP:
             return self.without
@@ -75,7 +75,7 @@ class SecretChange(msgspec.Struct, frozen=True, array_like=True):
         sealed_new = self.sealed_new if self.step == ACCEPT else b""
         return replace(self, step=self.step + 1, sealed_new=sealed_new)
 
-    def is_taken(self, fingerprints: tuple[bytes, ...]) -> bool:
+    def is_step_complete(self, fingerprints: tuple[bytes, ...]) -> bool:
         """Return True if a member with these secrets has completed the current step."""
         if self.step == ACCEPT:
             return self.new in fingerprints
@@ -89,7 +89,7 @@ def fingerprint(secret: str) -> bytes:
     return hashlib.blake2b(secret.encode(), digest_size=16, person=b"cluster secret").digest()
 
 
-def follow(
+def secrets_for_step(
     current_secrets: RotatedSecrets, change: SecretChange, new_secret: str, for_clients: str
 ) -> RotatedSecrets:
     """Return the secrets that a member needs in the current step. `new_secret` is "" if unknown.

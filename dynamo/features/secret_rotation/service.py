@@ -18,9 +18,9 @@ from msgspec.structs import replace
 from twisted.internet.defer import maybeDeferred, succeed
 
 from dynamo.config.secret_folder import new_secret
-from dynamo.errors import BucketExists, DynamoError, NotReady, Refused, rejecting
+from dynamo.errors import BucketExists, DynamoError, NotReady, OperationRefused, marking_rejections
 from dynamo.features.encryption.sealing_keys import SealingKeys
-from dynamo.features.secret_rotation.member import OwnSecrets
+from dynamo.features.secret_rotation.member import MemberSecrets
 from dynamo.features.secret_rotation.messages import SecretDelivery, SecretsRead, SecretsReply
 from dynamo.features.secret_rotation.rules import (
     ACCEPT,
@@ -28,13 +28,13 @@ from dynamo.features.secret_rotation.rules import (
     USE,
     SecretChange,
     fingerprint,
-    follow,
+    secrets_for_step,
 )
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import SECRET_CHANGE
-from dynamo.kernel.replica.fan_out import ask_members
+from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES, SECRET_DELIVERY
 from dynamo.log import make_logger
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
@@ -50,26 +50,26 @@ REPLY_TIMEOUT_S = 3.0
 LINKED_MAX = 4
 """Intermediate authorities that stay valid for clients. Each adds a certificate to the chain."""
 
-_change = msgspec.msgpack.Decoder(SecretChange)
+_change_decoder = msgspec.msgpack.Decoder(SecretChange)
 log = make_logger()
 
 
-class SecretChanges:
+class SecretRotator:
     """Runs secret rotations on one member."""
 
-    def __init__(self, kernel: Kernel, local_secrets: OwnSecrets, sealing: SealingKeys) -> None:
-        self.own = local_secrets
+    def __init__(self, kernel: Kernel, local_secrets: MemberSecrets, sealing: SealingKeys) -> None:
+        self.local_secrets = local_secrets
         self._sealing = sealing
         self._buckets = kernel.coordinator.buckets
         self._view = kernel.cluster.view
         self._clock = kernel.env.reactor
         self._poller = Repeater(self._clock, self._poll)
-        self._delivered = ""
+        self._delivered_secret = ""
         """The secret that this member last received from the leader, or generated as leader."""
 
     def handlers(self) -> dict[Any, Any]:
         return {
-            SecretsRead: lambda op: succeed(self.own.describe()),
+            SecretsRead: lambda op: succeed(self.local_secrets.describe()),
             SecretDelivery: lambda op: maybeDeferred(self._receive, op),
         }
 
@@ -83,24 +83,24 @@ class SecretChanges:
     @property
     def latest(self) -> SecretChange | None:
         """The latest rotation known to this member, if any."""
-        return _read(self._buckets.table.get(SECRET_CHANGE))
+        return _decode_change(self._buckets.table.get(SECRET_CHANGE))
 
-    async def begin(self, excluded_hosts: Collection[str]) -> None:
+    async def start_rotation(self, excluded_hosts: Collection[str]) -> None:
         """Start a rotation, or continue the current one, without `excluded_hosts`.
 
-        Raises `Refused`, `NotReady` and `QuorumNotMet`.
+        Raises `OperationRefused`, `NotReady` and `QuorumNotMet`.
         """
-        with rejecting():
-            previous = _read(await self._buckets.latest(SECRET_CHANGE))
+        with marking_rejections():
+            previous = _decode_change(await self._buckets.read_latest(SECRET_CHANGE))
         if previous is not None and previous.step != DROP:
             if excluded_hosts:
-                await self._exclude(previous, excluded_hosts)
+                await self._exclude_hosts(previous, excluded_hosts)
             return
         for host in excluded_hosts:
             self._require_down(host)
         hosts = self._hosts()
-        await self._require_able(previous, excluded_hosts)
-        old_secret = self.own.present.secrets[0]
+        await self._require_members_ready(previous, excluded_hosts)
+        old_secret = self.local_secrets.current.secrets[0]
         next_secret = new_secret(self._sealing.random_bytes)
         sealed_old = await self._seal(old_secret)
         sealed_new = await self._seal(next_secret)
@@ -113,55 +113,63 @@ class SecretChanges:
                 sealed_for_clients=previous.sealed_for_clients,
                 sealed_linked=(*previous.sealed_linked, sealed_old)[-LINKED_MAX:],
             )
-        await self._replace(
+        await self._compare_and_swap(
             previous, change.exclude(excluded_hosts, hosts) if excluded_hosts else change
         )
 
-    async def _exclude(self, current_change: SecretChange, excluded_hosts: Collection[str]) -> None:
+    async def _exclude_hosts(
+        self, current_change: SecretChange, excluded_hosts: Collection[str]
+    ) -> None:
         """Exclude hosts from the current rotation, whichever step it has reached by now."""
         for host in excluded_hosts:
             if host not in current_change.without:
                 self._require_down(host)
-        self._require_release((*self.excluded_from(current_change), *excluded_hosts))
+        self._require_release((*self.excluded_hosts(current_change), *excluded_hosts))
 
         def edit(content: bytes) -> bytes:
-            change = _change.decode(content)
+            change = _change_decoder.decode(content)
             if change.step == DROP:
                 raise NotReady("The rotation has just finished. Run the command again.")
             change = change.exclude(excluded_hosts, self._hosts())
             if not change.recipients:
-                raise _refusal("That would exclude every node.")
+                raise _rotation_refused("That would exclude every node.")
             return msgspec.msgpack.encode(change)
 
         await self._buckets.change_entry(SECRET_CHANGE, edit)
 
-    def excluded_from(self, change: SecretChange) -> tuple[str, ...]:
+    def excluded_hosts(self, change: SecretChange) -> tuple[str, ...]:
         """Return the hosts that a rotation neither waits for nor gives the new secret."""
-        return change.excluded_of(self._hosts())
+        return change.list_excluded(self._hosts())
 
     async def drop_authority(self) -> None:
         """Switch client-facing certificates to the CA of the current secret."""
-        change = _read(await self._buckets.latest(SECRET_CHANGE))
+        change = _decode_change(await self._buckets.read_latest(SECRET_CHANGE))
         if change is not None:
             if change.step != DROP:
-                raise _refusal("A secret rotation is in progress. Wait until it has finished.")
-            await self._replace(change, replace(change, sealed_for_clients=b"", sealed_linked=()))
+                raise _rotation_refused(
+                    "A secret rotation is in progress. Wait until it has finished."
+                )
+            await self._compare_and_swap(
+                change, replace(change, sealed_for_clients=b"", sealed_linked=())
+            )
 
-    async def ask_all(self, excluded_hosts: Collection[str]) -> dict[str, SecretsReply | None]:
+    async def query_members(
+        self, excluded_hosts: Collection[str]
+    ) -> dict[str, SecretsReply | None]:
         """Query the secrets of all members not in `excluded_hosts`. None means no reply."""
         names = self._members(excluded_hosts)
         view = self._view
         live_members = filter(view.is_healthy, names)
-        replies, _ = await ask_members(
+        replies, _ = await query_members(
             view, self._clock, live_members, SecretsRead(), REPLY_TIMEOUT_S
         )
         return {name: replies.get(name) for name in names}
 
     def _require_down(self, host: str) -> None:
         if host not in self._hosts():
-            raise _refusal(f"There is no node {host!r}.")
+            raise _rotation_refused(f"There is no node {host!r}.")
         if self._view.is_healthy(host):
-            raise _refusal(f"{host} is up. Only a node that is down can be excluded.")
+            raise _rotation_refused(f"{host} is up. Only a node that is down can be excluded.")
 
     def _require_release(self, excluded_hosts: Collection[str]) -> None:
         version, release = (
@@ -175,46 +183,54 @@ class SecretChanges:
                 if excluded_hosts
                 else ""
             )
-            raise _refusal(
+            raise _rotation_refused(
                 f"First upgrade {format_names(outdated_hosts)} to release {release} or later.{hint}"
             )
 
-    async def _require_able(
+    async def _require_members_ready(
         self, previous: SecretChange | None, excluded_hosts: Collection[str]
     ) -> None:
-        """Raise `Refused` unless all members can take part, and use the same secret."""
+        """Raise `OperationRefused` unless all members can take part, and use the same secret."""
         self._require_release(excluded_hosts)
-        replies = await self.ask_all(excluded_hosts)
+        replies = await self.query_members(excluded_hosts)
         if silent_hosts := sorted(
             {host_of(name) for name, reply in replies.items() if reply is None}
         ):
-            raise _refusal(
+            raise _rotation_refused(
                 f"There is no response from {format_names(silent_hosts)}, so nothing was changed. "
                 "Try again when all nodes are up. If `dynamo status` shows one as down, you can "
                 "exclude it with --without NODE, and install the new secret on it later."
             )
-        local_reply = self.own.describe()
+        local_reply = self.local_secrets.describe()
         for name, reply in replies.items():
             assert reply is not None
             if reply.obstacle:
-                raise _refusal(f"{host_of(name)} cannot change its secret. {reply.obstacle}")
+                raise _rotation_refused(
+                    f"{host_of(name)} cannot change its secret. {reply.obstacle}"
+                )
             if reply.fingerprints[0] != local_reply.fingerprints[0]:
-                raise _refusal(f"{host_of(name)} uses another secret. Finish that change first.")
+                raise _rotation_refused(
+                    f"{host_of(name)} uses another secret. Finish that change first."
+                )
             # The next entry contains the current secret, so excluded hosts must be locked out.
             if (
                 previous is not None
                 and previous.without
-                and not previous.is_taken(reply.fingerprints)
+                and not previous.is_step_complete(reply.fingerprints)
             ):
-                raise _refusal(f"{host_of(name)} is still finishing the last rotation. Try again.")
+                raise _rotation_refused(
+                    f"{host_of(name)} is still finishing the last rotation. Try again."
+                )
 
-    async def _replace(self, expected: SecretChange | None, replacement: SecretChange) -> None:
+    async def _compare_and_swap(
+        self, expected: SecretChange | None, replacement: SecretChange
+    ) -> None:
         """Compare-and-swap the rotation state. Raise `NotReady` if `expected` is stale."""
         content = msgspec.msgpack.encode(replacement)
         conflict = NotReady("Another request is rotating the secret. Try again.")
 
         def edit(stored_content: bytes) -> bytes:
-            if _change.decode(stored_content) not in (expected, replacement):
+            if _change_decoder.decode(stored_content) not in (expected, replacement):
                 raise conflict
             return content
 
@@ -222,7 +238,9 @@ class SecretChanges:
             await self._buckets.change_entry(SECRET_CHANGE, edit)
             return
         try:
-            await self._buckets.make(SECRET_CHANGE, BucketProperties(entry=content), change=False)
+            await self._buckets.create_or_update(
+                SECRET_CHANGE, BucketProperties(entry=content), change=False
+            )
         except BucketExists:
             raise conflict from None
 
@@ -232,55 +250,57 @@ class SecretChanges:
 
     async def _poll(self) -> float | None:
         change = self.latest
-        if change is None or self.own.obstacle:
+        if change is None or self.local_secrets.obstacle:
             return None
         try:
-            self._follow(change)
+            self._apply_step(change)
         except DynamoError as error:
-            self.own.fault = f"{str(error).removeprefix('configuration: ').rstrip('.')}."
+            self.local_secrets.fault = f"{str(error).removeprefix('configuration: ').rstrip('.')}."
             return POLL_S
-        self.own.fault = ""
+        self.local_secrets.fault = ""
         if change.step == DROP:
             return None
         with suppress(DynamoError):  # No quorum, or another leader won.
-            await self._lead(change)
+            await self._advance_as_leader(change)
         return POLL_S
 
     def _receive(self, delivery: SecretDelivery) -> SecretsReply:
-        self._delivered = self._unseal(delivery.sealed)
+        self._delivered_secret = self._unseal(delivery.sealed)
         self._poller.wake()
-        return self.own.describe()
+        return self.local_secrets.describe()
 
-    def _find_new(self, change: SecretChange) -> str:
+    def _find_new_secret(self, change: SecretChange) -> str:
         """Return the new secret of a rotation, or "" if this member does not have it."""
         # Release 0.4 stores the secret in the entry even if hosts are excluded.
         if change.sealed_new and host_of(self._view.name) not in change.without:
             return self._unseal(change.sealed_new)
-        candidates = (self._delivered, *self.own.present.secrets)
+        candidates = (self._delivered_secret, *self.local_secrets.current.secrets)
         return next((secret for secret in candidates if fingerprint(secret) == change.new), "")
 
-    def _follow(self, change: SecretChange) -> None:
-        current_secrets = self.own.present
+    def _apply_step(self, change: SecretChange) -> None:
+        current_secrets = self.local_secrets.current
         for_clients = self._unseal(change.sealed_for_clients)
-        target_secrets = follow(current_secrets, change, self._find_new(change), for_clients)
+        target_secrets = secrets_for_step(
+            current_secrets, change, self._find_new_secret(change), for_clients
+        )
         target_secrets = replace(
             target_secrets, linked=tuple(map(self._unseal, change.sealed_linked))
         )
         if target_secrets != current_secrets:
-            self.own.take(target_secrets)
+            self.local_secrets.apply(target_secrets)
             if change.step == DROP and target_secrets.secrets != current_secrets.secrets:
                 log.info("The cluster has a new secret, and this node now rejects the old one.")
 
-    async def _lead(self, change: SecretChange) -> None:
-        members = self._members(self.excluded_from(change))
+    async def _advance_as_leader(self, change: SecretChange) -> None:
+        members = self._members(self.excluded_hosts(change))
         is_leader = members[:1] == [self._view.name] and self._view.joined
         if not is_leader or not all(map(self._view.is_healthy, members)):
             return
-        replies = await self.ask_all(self.excluded_from(change))
+        replies = await self.query_members(self.excluded_hosts(change))
         lagging_members = [
             name
             for name, reply in replies.items()
-            if not (reply and change.is_taken(reply.fingerprints))
+            if not (reply and change.is_step_complete(reply.fingerprints))
         ]
         if lagging_members:
             if change.step == ACCEPT and not change.sealed_new:
@@ -288,18 +308,20 @@ class SecretChanges:
             return
         if change.step == USE:
             await self._sealing.rewrap()
-        excluded_hosts = self.excluded_from(change)
+        excluded_hosts = self.excluded_hosts(change)
         if self._members(excluded_hosts) == [*replies]:
-            await self._replace(change, replace(change, without=excluded_hosts).advance())
+            await self._compare_and_swap(change, replace(change, without=excluded_hosts).advance())
 
     async def _deliver(self, change: SecretChange, members: Collection[str]) -> None:
         """Send the new secret to these members. A leader that lacks it generates another one."""
-        if secret := self._find_new(change):
+        if secret := self._find_new_secret(change):
             delivery = SecretDelivery(await self._seal(secret))
-            await ask_members(self._view, self._clock, members, delivery, REPLY_TIMEOUT_S)
+            await query_members(self._view, self._clock, members, delivery, REPLY_TIMEOUT_S)
         else:
-            self._delivered = new_secret(self._sealing.random_bytes)
-            await self._replace(change, replace(change, new=fingerprint(self._delivered)))
+            self._delivered_secret = new_secret(self._sealing.random_bytes)
+            await self._compare_and_swap(
+                change, replace(change, new=fingerprint(self._delivered_secret))
+            )
 
     def _hosts(self) -> list[str]:
         return hosts_of(self._members(()))
@@ -326,16 +348,16 @@ class SecretChanges:
         """Report an unfinished rotation, or a retired secret in the configuration."""
         node = host_of(self._view.name)
         change = self.latest
-        if change is not None and (change.step != DROP or self.own.fault):
+        if change is not None and (change.step != DROP or self.local_secrets.fault):
             yield Problem(
                 "secret_changes",
-                "warn" if self.own.fault else "note",
-                node if self.own.fault else "cluster",
-                f"The cluster secret is being rotated. {self.own.fault}".strip(),
+                "warn" if self.local_secrets.fault else "note",
+                node if self.local_secrets.fault else "cluster",
+                f"The cluster secret is being rotated. {self.local_secrets.fault}".strip(),
                 "The old secret stays valid until all nodes have the new one.",
                 (Remedy("Show which nodes are pending.", "dynamo secret rotate"),),
             )
-        elif self.own.is_configured_former:
+        elif self.local_secrets.has_retired_config:
             yield Problem(
                 "former_secret",
                 "note",
@@ -347,9 +369,9 @@ class SecretChanges:
             )
 
 
-def _read(entry: Bucket) -> SecretChange | None:
-    return _change.decode(entry.properties.entry) if entry.exists else None
+def _decode_change(entry: Bucket) -> SecretChange | None:
+    return _change_decoder.decode(entry.properties.entry) if entry.exists else None
 
 
-def _refusal(message: str) -> Refused:
-    return Refused("secret_not_changed", message)
+def _rotation_refused(message: str) -> OperationRefused:
+    return OperationRefused("secret_not_changed", message)

@@ -9,7 +9,7 @@ import msgspec
 
 from dynamo.config.shared_settings import is_confidential, settings_for_new_node
 from dynamo.features.shared_settings.exchange import SettingsExchange
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
@@ -33,14 +33,14 @@ class SharedSettingsApi:
     app = ApiRoutes()
 
     @app.route("/v1/cluster/settings", methods=["GET"])
-    @describe("Cluster", answers={200: _SharedSettings})
-    def get_shared_settings(self, request: Request) -> Answer:
+    @describe("Cluster", responses={200: _SharedSettings})
+    def get_shared_settings(self, request: Request) -> HttpResponse:
         """Get the settings that a new node needs, without secrets."""
         read_query(request, NO_PARAMETERS)
         exchange = self.exchange
-        settings = settings_for_new_node(exchange.own.config)
+        settings = settings_for_new_node(exchange.reporter.config)
         values = {key: value for key, value in settings.values.items() if not is_confidential(key)}
         if any(report.get("access") == "keys" for report in exchange.collect_values().values()):
             values["access"] = "keys"
         withheld_keys = [*filter(is_confidential, settings.values), *settings.files]
-        return json_answer(_SharedSettings(values, withheld_keys))
+        return json_response(_SharedSettings(values, withheld_keys))

@@ -12,15 +12,15 @@ import attrs
 from twisted.internet.defer import Deferred, succeed
 
 from dynamo.features.shared_settings.messages import SettingsRead, SettingsReport
-from dynamo.features.shared_settings.reports import OwnReport
+from dynamo.features.shared_settings.reports import SettingsReporter
 from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.peer_table import PeerState
-from dynamo.kernel.replica.fan_out import ask_members
+from dynamo.kernel.replica.fan_out import query_members
 from dynamo.runtime.repeater import Repeater
 
 TIMEOUT_S = 2.0
-AT_ONCE = 32
+CONCURRENCY = 32
 """The most members that are asked concurrently."""
 
 RETRY_S = 1.0
@@ -44,14 +44,14 @@ class _FetchedReport:
 class SettingsExchange:
     """Holds the reports of the other hosts, which their primary processes supply."""
 
-    own: OwnReport
+    reporter: SettingsReporter
     view: Membership
     clock: Any
 
     watchers: list[Callable[[], None]] = attrs.field(factory=list)
     """Called after reports have arrived."""
 
-    _fetched: dict[str, _FetchedReport] = attrs.field(factory=dict)
+    _reports: dict[str, _FetchedReport] = attrs.field(factory=dict)
     _boots: dict[str, str] = attrs.field(factory=dict)
     """The boot id in each member's last request."""
 
@@ -74,7 +74,7 @@ class SettingsExchange:
         if request.sender in self.view.peers.by_name:
             self._boots[request.sender] = request.boot
             self.refresh()
-        return succeed(self.own.build())
+        return succeed(self.reporter.build())
 
     def list_hosts(self) -> dict[str, PeerState]:
         """Return the primary processes of the other hosts that are up and compatible."""
@@ -82,17 +82,20 @@ class SettingsExchange:
         return {
             name: peer
             for name, peer in self.view.peers.by_name.items()
-            if is_first(name) and name != own_host and peer.health.is_asked and not peer.problem
+            if is_first(name)
+            and name != own_host
+            and peer.health.receives_requests
+            and not peer.problem
         }
 
     def report_of(self, peer: PeerState) -> SettingsReport | None:
         """Return a host's last report, or None. An older release's is empty."""
-        fetched = self._fetched.get(peer.member.name)
+        fetched = self._reports.get(peer.member.name)
         return fetched.report if fetched is not None and peer.health.has_handshake else None
 
     def collect_values(self) -> dict[str, dict[str, Any]]:
         """Return the reported values by host, this one's included."""
-        own_values = self.own.build().values
+        own_values = self.reporter.build().values
         reports = {name: self.report_of(peer) for name, peer in self.list_hosts().items()}
         values = {name: report.values for name, report in reports.items() if report is not None}
         return values | {host_of(self.view.name): own_values}
@@ -102,7 +105,7 @@ class SettingsExchange:
         return self._boots.get(peer.member.name, boot), peer.member.incarnation
 
     def _is_due(self, peer: PeerState, own_values: dict[str, Any]) -> bool:
-        fetched = self._fetched.get(peer.member.name)
+        fetched = self._reports.get(peer.member.name)
         if fetched is None or fetched.process != self._process_of(peer):
             return True
         age_s: float = self.clock.seconds() - fetched.fetched_at
@@ -111,17 +114,17 @@ class SettingsExchange:
         return age_s >= RECHECK_S and fetched.report.values != own_values
 
     def _list_due(self) -> list[PeerState]:
-        own_values = self.own.build().values
+        own_values = self.reporter.build().values
         peers = (peer for _, peer in sorted(self.list_hosts().items()) if peer.health.has_handshake)
         return [peer for peer in peers if self._is_due(peer, own_values)]
 
     async def _fetch(self) -> float | None:
         due_peers = self._list_due()
-        for start in range(0, len(due_peers), AT_ONCE):
-            await self._fetch_from(due_peers[start : start + AT_ONCE])
+        for start in range(0, len(due_peers), CONCURRENCY):
+            await self._fetch_from(due_peers[start : start + CONCURRENCY])
         known_peers = self.view.peers.by_name
-        self._fetched = {
-            name: report for name, report in self._fetched.items() if name in known_peers
+        self._reports = {
+            name: report for name, report in self._reports.items() if name in known_peers
         }
         self._boots = {name: boot for name, boot in self._boots.items() if name in known_peers}
         reports = filter(None, map(self.report_of, self.list_hosts().values()))
@@ -136,8 +139,8 @@ class SettingsExchange:
         ]
         newer_members = [name for name in processes if name not in older_members]
         request = SettingsRead(view.name, view.identity.boot)
-        reports, _ = await ask_members(view, self.clock, newer_members, request, TIMEOUT_S)
+        reports, _ = await query_members(view, self.clock, newer_members, request, TIMEOUT_S)
         for name, report in (reports | dict.fromkeys(older_members, SettingsReport())).items():
-            self._fetched[name] = _FetchedReport(report, processes[name], self.clock.seconds())
+            self._reports[name] = _FetchedReport(report, processes[name], self.clock.seconds())
         for watcher in self.watchers:
             watcher()

@@ -28,7 +28,7 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.log import make_logger
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.runtime.repeater import Repeater
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.worker_threads import Executor
 
 WAIT_S = 5.0
 """How long a request waits for the decision."""
@@ -52,7 +52,11 @@ class InheritedAccess:
     """
 
     def __init__(
-        self, exchange: SettingsExchange, markers: AccessMarkers, own_birth: int, in_thread: Run
+        self,
+        exchange: SettingsExchange,
+        markers: AccessMarkers,
+        own_birth: int,
+        in_thread: Executor,
     ) -> None:
         self._exchange = exchange
         self._view = exchange.view
@@ -60,13 +64,13 @@ class InheritedAccess:
         self._own_birth = own_birth
         self._in_thread = in_thread
         self._decision: Verdict | None = None
-        self._probed: dict[str, str] = {}
+        self._probed_modes: dict[str, str] = {}
         """The access modes of older members, by boot id."""
         self._has_own_credentials = False
         """True if the node had keys before it met any member."""
         self._fault = ""
         self._decider = Repeater(exchange.clock, self._decide)
-        exchange.own.is_access_known = bool(own_birth)
+        exchange.reporter.is_access_known = bool(own_birth)
 
     def start(self) -> None:
         self._exchange.watchers.append(self._decider.wake)
@@ -104,22 +108,24 @@ class InheritedAccess:
         return "This new node waits for a member to report whether clients need access keys."
 
     def _is_closed(self) -> bool:
-        return (self._decision or self._judge()) in ("keys", "wait")
+        return (self._decision or self._evaluate_peers()) in ("keys", "wait")
 
     def _is_in_own_cluster(self) -> bool:
         return 0 != self._own_birth == self._view.layout.birth
 
     def _has_credentials(self) -> bool:
         """Return True if the cluster has had keys or an admin token, as each with `keys` has."""
-        keys = self._exchange.own.access.keys
+        keys = self._exchange.reporter.access.keys
         return bool(keys.table.keys or keys.table.first_key or keys.has_admin_token)
 
-    def _judge(self) -> Verdict:
+    def _evaluate_peers(self) -> Verdict:
         """Return what follows from the members that this node has met so far."""
         peers = self._exchange.list_hosts()
         if not self._view.peers.by_name:
             self._has_own_credentials = self._has_credentials()
-        modes = {name: self._mode_of(peer) for name, peer in peers.items() if self._counts(peer)}
+        modes = {
+            name: self._mode_of(peer) for name, peer in peers.items() if self._is_relevant(peer)
+        }
         if "keys" in modes.values():
             # Meeting another cluster does not mean that this node will join it.
             return "wait" if self._is_in_own_cluster() else "keys"
@@ -135,12 +141,12 @@ class InheritedAccess:
             "wait" if self._has_credentials() and "open" not in modes.values() else "open for now"
         )
 
-    def _counts(self, peer: PeerState) -> bool:
+    def _is_relevant(self, peer: PeerState) -> bool:
         """Return True if a member may belong to a cluster whose data this node could serve."""
         info = peer.info if peer.health.has_handshake else None
         if not self._is_in_own_cluster():
             return info is not None or not peer.failure or self._has_credentials()
-        if self._view.layout.knows(peer.member.name):
+        if self._view.layout.has_member(peer.member.name):
             return False
         if info is None:  # A handshake copies the keys before it ends.
             return self._has_credentials() and not self._has_own_credentials
@@ -152,21 +158,25 @@ class InheritedAccess:
         if report is None or peer.info is None:
             return None
         return (
-            report.values.get("access", "") if report.values else self._probed.get(peer.info.boot)
+            report.values.get("access", "")
+            if report.values
+            else self._probed_modes.get(peer.info.boot)
         )
 
     async def _probe_older_members(self) -> None:
         for peer in self._exchange.list_hosts().values():
             is_older = self._exchange.report_of(peer) is not None and self._mode_of(peer) is None
-            if is_older and (info := peer.info) is not None and self._counts(peer):
+            if is_older and (info := peer.info) is not None and self._is_relevant(peer):
                 mode = await self._in_thread(partial(_probe_member, info))
-                self._probed[info.boot] = mode or ("keys" if self._has_credentials() else "open")
+                self._probed_modes[info.boot] = mode or (
+                    "keys" if self._has_credentials() else "open"
+                )
 
     async def _decide(self) -> float | None:
         if self._decision == "open":
             return None
         await self._probe_older_members()
-        verdict = self._decision or self._judge()
+        verdict = self._decision or self._evaluate_peers()
         try:
             if verdict == "keys":
                 await self._restart_with_keys()
@@ -190,7 +200,7 @@ class InheritedAccess:
 
     async def _stay_open(self) -> None:
         layout = self._view.layout
-        self._exchange.own.is_access_known = True
+        self._exchange.reporter.is_access_known = True
         if len(hosts_of(layout.names())) > 1:
             self._decision = "open"
             change = self._markers.delete_undecided

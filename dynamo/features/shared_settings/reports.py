@@ -34,7 +34,7 @@ _NORMAL_FORMS: dict[str, Callable[[str], str]] = {
 
 
 @attrs.define(eq=False)
-class OwnReport:
+class SettingsReporter:
     """Builds this member's report."""
 
     config: Config
@@ -43,11 +43,11 @@ class OwnReport:
     is_access_known: bool = True
     """False until a new node has found out whether its cluster requires keys."""
 
-    _plain: dict[str, Any] = attrs.field(init=False)
+    _plain_values: dict[str, Any] = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._plain = {
-            key: _comparable(key, value)
+        self._plain_values = {
+            key: _normalize_value(key, value)
             for key, value in read_shared(self.config).items()
             # A private key is set together with its certificate.
             if key not in (*_NOT_REPORTED, "access")
@@ -56,9 +56,9 @@ class OwnReport:
 
     def build(self) -> SettingsReport:
         has_joined = self.access.keys.buckets.view.joined
-        values = self._plain | self._report_secrets(has_joined=has_joined)
+        values = self._plain_values | self._report_secrets(has_joined=has_joined)
         if self.is_access_known:
-            values["access"] = "keys" if self.access.asks_for_keys else "open"
+            values["access"] = "keys" if self.access.requires_keys else "open"
         return SettingsReport(values, has_joined and self.is_access_known)
 
     def _report_secrets(self, *, has_joined: bool) -> dict[str, Any]:
@@ -70,7 +70,7 @@ class OwnReport:
         for name, webhook in self.config.events.webhooks.items():
             content = msgspec.json.encode(webhook).decode()
             values[f"{WEBHOOKS}.{name}"] = self._digest(content, is_guessable=True)
-        if self.access.asks_for_keys:
+        if self.access.requires_keys:
             values["cluster.metrics_token"] = self._digest_token(cluster.metrics_token)
             if has_joined:
                 # All members accept the cluster's own token, whether or not they configure it.
@@ -96,7 +96,7 @@ def _sign(key: str, text: str) -> str:
     return hmac.digest(key.encode(errors="replace"), message, "sha256").hex()[:32]
 
 
-def _comparable(key: str, value: object) -> object:
+def _normalize_value(key: str, value: object) -> object:
     """Return a JSON value that is equal on members that behave alike."""
     if isinstance(value, Path | Address):
         return IS_SET  # Each machine has its own files and addresses.

@@ -56,7 +56,7 @@ def find_differences(
                 key,
                 f"The setting {key} differs: {_describe_groups(groups)}.",
                 _EFFECTS.get(key, _CRITICAL_EFFECT) if is_harmful else _HARMLESS_EFFECT,
-                (_advise(key, groups),),
+                (_suggest_remedy(key, groups),),
             )
 
 
@@ -109,7 +109,7 @@ def _is_deliberate(by_node: Mapping[str, Any]) -> bool:
     return not any(smaller < larger for smaller in variants for larger in variants)
 
 
-def _advise(key: str, groups: Mapping[str, list[str]]) -> Remedy:
+def _suggest_remedy(key: str, groups: Mapping[str, list[str]]) -> Remedy:
     if key == "access":
         return Remedy(
             f"Set `access: keys` on {format_names(groups.get('open', ()))}, and restart one node "

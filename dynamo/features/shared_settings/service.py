@@ -11,7 +11,7 @@ from dynamo.features.access.service import AccessControl
 from dynamo.features.shared_settings.exchange import SettingsExchange
 from dynamo.features.shared_settings.messages import SettingsRead
 from dynamo.features.shared_settings.new_node import InheritedAccess
-from dynamo.features.shared_settings.reports import OwnReport
+from dynamo.features.shared_settings.reports import SettingsReporter
 from dynamo.features.shared_settings.rules import find_differences
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.ops.problems.rules.snapshot import Problem
@@ -24,12 +24,12 @@ class SettingsAgreement:
 
     def __init__(self, kernel: Kernel, preparation: Preparation, access: AccessControl) -> None:
         config = preparation.config
-        reporter = OwnReport(config, access)
+        reporter = SettingsReporter(config, access)
         self.exchange = SettingsExchange(reporter, kernel.cluster.view, kernel.env.reactor)
         kernel.replica.local.handlers[SettingsRead] = self.exchange.handle_read
         self.inherited_access: InheritedAccess | None = None
         """None unless the node has yet to find out whether its cluster requires keys."""
-        if config.access is None and not access.asks_for_keys and preparation.folder is not None:
+        if config.access is None and not access.requires_keys and preparation.folder is not None:
             markers = AccessMarkers(preparation.host_directory)
             # A further process may start before the primary has written the marker.
             is_early = config.node.process > 0 and is_unused(markers.data_dir)

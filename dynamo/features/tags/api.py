@@ -11,16 +11,16 @@ from blake3 import blake3
 from dynamo.errors import NoSuchFile, PreconditionFailed
 from dynamo.features.tags.rules import TAGS, InvalidTags, encode_tags, tags_of
 from dynamo.features.versioning.version_changes import ConcurrentVersions, update_attributes
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Returned, describe
+from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Version
 from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import NO_PARAMETERS, RETRY, read_attempt, read_query
+from dynamo.rest.parameters import IDEMPOTENCY_HEADER, NO_PARAMETERS, read_attempt, read_query
 
 BODY_BYTES_MAX = 64 * 1024
 
@@ -48,10 +48,10 @@ class FileTagsApi:
     @describe(
         "Files",
         needs="GetObjectTagging",
-        answers={200: _FileTags},
+        responses={200: _FileTags},
         errors=(NoSuchFile, ConcurrentVersions),
     )
-    async def get_tags(self, request: Request, bucket: str, key: str) -> Answer:
+    async def get_tags(self, request: Request, bucket: str, key: str) -> HttpResponse:
         """Get the tags of a file."""
         name = decode_bucket(bucket)
         path = decode_key(key)
@@ -63,20 +63,20 @@ class FileTagsApi:
         self.authorize(request, name, path, siblings[0], None)
         if len(siblings) > 1:
             raise ConcurrentVersions(name, path, len(siblings))
-        return json_answer(
-            _FileTags(dict(sorted(tags_of(siblings[0]).items())), _seen(siblings[0]))
+        return json_response(
+            _FileTags(dict(sorted(tags_of(siblings[0]).items())), _state_token(siblings[0]))
         )
 
     @app.route("/v1/buckets/<bucket>/tags/<rest:key>", methods=["PUT"])
     @describe(
         "Files",
         needs="PutObjectTagging",
-        headers=RETRY,
+        headers=IDEMPOTENCY_HEADER,
         body=_FileTags,
-        answers={204: Returned(None, "The tags were replaced.")},
+        responses={204: ResponseSpec(None, "The tags were replaced.")},
         errors=(NoSuchFile, ConcurrentVersions, InvalidTags, PreconditionFailed),
     )
-    async def put_tags(self, request: Request, bucket: str, key: str) -> Answer:
+    async def put_tags(self, request: Request, bucket: str, key: str) -> HttpResponse:
         """Replace the tags of a file, keeping its content and modification time."""
         name = decode_bucket(bucket)
         path = decode_key(key)
@@ -85,7 +85,7 @@ class FileTagsApi:
 
         def edit(version: Version) -> dict[str, str]:
             self.authorize(request, name, path, version, encoded_tags)
-            if body.seen not in (None, _seen(version)):
+            if body.seen not in (None, _state_token(version)):
                 raise PreconditionFailed(
                     "The file or its tags have changed since you read them. Reload and try again."
                 )
@@ -99,10 +99,10 @@ class FileTagsApi:
             edit,
             options=STRICT,
             attempt=read_attempt(request, b"tags "),
-            client_left=request.has_client_left,
+            client_left=request.check_client_left,
         )
-        return Answer(204, [])
+        return HttpResponse(204, [])
 
 
-def _seen(version: Version) -> str:
+def _state_token(version: Version) -> str:
     return blake3(msgspec.json.encode([version.etag, tags_of(version)])).hexdigest(8)

@@ -21,8 +21,8 @@ OBJECT_TAGS_MAX = 10
 BUCKET_TAGS_MAX = 50
 _NAME_MAX = 128
 _VALUE_MAX = 256
-_SIGNS = frozenset("_.:/=+-@")
-_RESERVED = "aws:"
+_ALLOWED_PUNCTUATION = frozenset("_.:/=+-@")
+_RESERVED_PREFIX = "aws:"
 
 
 class InvalidTags(CallersFault):
@@ -39,7 +39,11 @@ def encode_tags(tags: Iterable[tuple[str, str]], max_tags: int = OBJECT_TAGS_MAX
     if len(dict(pairs)) < len(pairs):
         raise InvalidTags("Two tags have the same key.")
     for name, value in pairs:
-        if not 0 < len(name) <= _NAME_MAX or not _is_allowed(name) or name.startswith(_RESERVED):
+        if (
+            not 0 < len(name) <= _NAME_MAX
+            or not _is_allowed(name)
+            or name.startswith(_RESERVED_PREFIX)
+        ):
             raise InvalidTags(
                 f"A tag key must have 1 to {_NAME_MAX} letters, digits, spaces or the characters "
                 "_.:/=+-@, and must not begin with aws:."
@@ -63,5 +67,6 @@ def tags_of(version: Version) -> dict[str, str]:
 
 def _is_allowed(text: str) -> bool:
     return all(
-        char.isalnum() or char in _SIGNS or unicodedata.category(char)[0] in "LNZ" for char in text
+        char.isalnum() or char in _ALLOWED_PUNCTUATION or unicodedata.category(char)[0] in "LNZ"
+        for char in text
     )

@@ -9,14 +9,14 @@ import attrs
 import msgspec
 
 from dynamo.errors import BadRequest
-from dynamo.features.audit.api import FILE_AND_KEY, read_file
+from dynamo.features.audit.api import FILE_AND_KEY, read_file_filter
 from dynamo.features.trace.messages import TracedRequest, TraceFilter, TraceRead
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, about, describe
+from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.ops.cluster.survey import SilentNode, ask_all_members, count_members
+from dynamo.ops.cluster.survey import SilentNode, count_members, query_all_members
 from dynamo.rest.parameters import SECONDS, read_query
 
 REQUESTS_MAX = 3000
@@ -25,10 +25,10 @@ REQUESTS_MAX = 3000
 PAST_S = 600.0
 REPLY_TIMEOUT_S = 2.0
 
-_PARAMETERS: Named = {
+_PARAMETERS: ParameterTypes = {
     **FILE_AND_KEY,
-    "slower": about(float, "Minimum request duration, in seconds.", ge=0, lt=10**9),
-    "past": about(
+    "slower": documented(float, "Minimum request duration, in seconds.", ge=0, lt=10**9),
+    "past": documented(
         float, "How many seconds to look back for completed requests. Default: 600.", ge=0, lt=10**9
     ),
 }
@@ -51,8 +51,8 @@ class TraceApi:
     app = ApiRoutes()
 
     @app.route("/v1/trace", methods=["GET"])
-    @describe("Cluster", query=_PARAMETERS, answers={200: _Trace})
-    async def trace_requests(self, request: Request) -> Answer:
+    @describe("Cluster", query=_PARAMETERS, responses={200: _Trace})
+    async def trace_requests(self, request: Request) -> HttpResponse:
         """List the running and recent slow requests of all nodes, with a latency breakdown.
 
         For the next 10 seconds the nodes also record fast requests, so poll to see every request.
@@ -60,21 +60,21 @@ class TraceApi:
         params = read_query(request, _PARAMETERS)
         view = self.coordinator.view
         trace_filter = TraceFilter(
-            read_file(params), params.get("key", ""), _seconds(params, "slower", 0.0)
+            read_file_filter(params), params.get("key", ""), _parse_seconds(params, "slower", 0.0)
         )
         limit = max(REQUESTS_MAX // count_members(view), 1)
-        trace_read = TraceRead(trace_filter, _seconds(params, "past", PAST_S), limit)
-        replies, silent_nodes = await ask_all_members(
+        trace_read = TraceRead(trace_filter, _parse_seconds(params, "past", PAST_S), limit)
+        replies, silent_nodes = await query_all_members(
             view, self.coordinator.clock, trace_read, REPLY_TIMEOUT_S
         )
         traces = [trace for reply in replies.values() for trace in reply.requests]
         traces.sort(key=attrgetter("began", "node", "number"))
-        return json_answer(
+        return json_response(
             _Trace(traces, any(reply.is_cut for reply in replies.values()), silent_nodes)
         )
 
 
-def _seconds(params: Mapping[str, str], name: str, default: float) -> float:
+def _parse_seconds(params: Mapping[str, str], name: str, default: float) -> float:
     if name in params and SECONDS.fullmatch(params[name]) is None:
         raise BadRequest("bad_parameter", f"{name} must be a number of seconds, such as 0.5.")
     return float(params.get(name, default))

@@ -9,13 +9,13 @@ from typing import Any
 import attrs
 import click
 
-from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.option_types import SECONDS
-from dynamo.client.paths import STORED_PATH, read_path
+from dynamo.client.paths import STORED_PATH, parse_path
 from dynamo.client.session import Session, with_cluster
-from dynamo.text.phrases import latency, moment, printable
+from dynamo.text.phrases import printable, render_latency, render_time
 
-EVERY_S = 1.0
+POLL_S = 1.0
 OVERLAP_S = 3.0
 """Overlap between polling windows, so that a delayed poll misses nothing."""
 
@@ -44,40 +44,42 @@ def command(
     """
     client = session.client()
     timing = session.timing
-    printer = _Printer(session)
-    stored_path = None if path is None else read_path(path)
+    printer = _TracePrinter(session)
+    stored_path = None if path is None else parse_path(path)
     query = {"file": f"{stored_path.bucket}/{stored_path.key}"} if stored_path else {}
     query |= {"key": key or "", "slower": f"{min(slower or 0, 10**8):.6f}"}
     while True:
         polled_at = timing.now()
-        response = client.ask("GET", "/v1/trace", query, accept=(404,))
+        response = client.request("GET", "/v1/trace", query, accept=(404,))
         if response.status == 404:
-            raise Failure("This node runs an older release. Select another with --node.", NOT_THERE)
+            raise Failure(
+                "This node runs an older release. Select another with --node.", EXIT_NOT_FOUND
+            )
         trace = response.json()
         if "past" not in query and not trace["requests"]:
             hint = "" if once else " Waiting for requests; press Ctrl-C to stop."
             click.echo(f"No running or recent slow requests match.{hint}", err=True)
-        printer.show(trace, is_first="past" not in query)
+        printer.print_traces(trace, is_first="past" not in query)
         if once:
             return
-        timing.sleep(EVERY_S)
+        timing.sleep(POLL_S)
         query["past"] = f"{timing.now() - polled_at + OVERLAP_S:.3f}"
 
 
 @attrs.define
-class _Printer:
+class _TracePrinter:
     """Prints traces, skipping those already shown by an earlier poll."""
 
     session: Session
-    _shown: dict[tuple[str, int, bool], float] = attrs.field(factory=dict)
+    _printed_durations: dict[tuple[str, int, bool], float] = attrs.field(factory=dict)
     """The duration last printed, by (node, request number, is running)."""
 
     _remarks: set[str] = attrs.field(factory=set)
 
-    def show(self, trace: Json, *, is_first: bool) -> None:
+    def print_traces(self, trace: Json, *, is_first: bool) -> None:
         silent_nodes = {node["node"] for node in trace["silent"]}
-        last_durations = self._shown
-        self._shown = {
+        last_durations = self._printed_durations
+        self._printed_durations = {
             trace_key: duration_s
             for trace_key, duration_s in last_durations.items()
             if trace_key[0] in silent_nodes
@@ -89,8 +91,10 @@ class _Printer:
             is_due = seconds >= max(RUNNING_S, 2 * last_durations.get(request_key, 0.0))
             if is_first or (is_due if is_running else request_key not in last_durations):
                 last_durations[request_key] = seconds
-                click.echo(json.dumps(request) if self.session.as_json else self._line(request))
-            self._shown[request_key] = last_durations.get(request_key, 0.0)
+                click.echo(
+                    json.dumps(request) if self.session.as_json else self._format_line(request)
+                )
+            self._printed_durations[request_key] = last_durations.get(request_key, 0.0)
         remarks = {
             f"The requests of {node['node']} are missing: {node['why']}."
             for node in trace["silent"]
@@ -101,15 +105,15 @@ class _Printer:
             click.echo(printable(remark), err=True)
         self._remarks = remarks
 
-    def _line(self, request: Json) -> str:
-        started_at = moment(request["began"], self.session.timing.wall(), with_seconds=True)
+    def _format_line(self, request: Json) -> str:
+        started_at = render_time(request["began"], self.session.timing.wall(), with_seconds=True)
         status = {None: "runs", 0: "left"}.get(request["status"], request["status"])
         timings = list(request["spent"].items())[:BREAKDOWN_MAX]
-        breakdown = ", ".join(f"{label} {latency(seconds)}" for label, seconds in timings)
+        breakdown = ", ".join(f"{label} {render_latency(seconds)}" for label, seconds in timings)
         if request["waits_for"] not in (None, "work"):
             breakdown += f"; waits for {request['waits_for']}"
         return printable(
             f"{started_at.removeprefix('today ')}  {request['node']}  {status:>4}  "
-            f"{latency(request['seconds']):>7}  {request['name'] or request['key']}  "
+            f"{render_latency(request['seconds']):>7}  {request['name'] or request['key']}  "
             f"{request['operation']} {request['file']}  ({breakdown})"
         )

@@ -28,7 +28,7 @@ WATCH_S = 10.0
 
 FILTERS_MAX = 8
 
-_Ended = tuple[float, TracedRequest]
+_CompletedTrace = tuple[float, TracedRequest]
 """(completion time on the reactor's clock, request)."""
 
 
@@ -37,8 +37,8 @@ class Tracer:
     name: str
     env: Environment
 
-    _slow: deque[_Ended] = attrs.field(factory=lambda: deque(maxlen=SLOW_MAX))
-    _watched: deque[_Ended] = attrs.field(factory=lambda: deque(maxlen=WATCHED_MAX))
+    _slow_traces: deque[_CompletedTrace] = attrs.field(factory=lambda: deque(maxlen=SLOW_MAX))
+    _watched_traces: deque[_CompletedTrace] = attrs.field(factory=lambda: deque(maxlen=WATCHED_MAX))
     _filters: BoundedMap[TraceFilter, float] = attrs.field(factory=lambda: BoundedMap(FILTERS_MAX))
     """The active filters and their expiry times."""
 
@@ -54,42 +54,42 @@ class Tracer:
             del self._filters[expired_filter]
         if duration_s < min([SLOW_S, *(trace_filter.slower_s for trace_filter in self._filters)]):
             return
-        trace = self._describe(request, now, has_ended=True)
+        trace = self._make_trace(request, now, has_ended=True)
         if duration_s >= SLOW_S:
-            self._slow.append((now, trace))
-        if any(_is_wanted(trace, trace_filter) for trace_filter in self._filters):
-            self._watched.append((now, trace))
+            self._slow_traces.append((now, trace))
+        if any(_matches_filter(trace, trace_filter) for trace_filter in self._filters):
+            self._watched_traces.append((now, trace))
 
     def read(self, running_requests: Iterable[Request], query: TraceRead) -> TraceReply:
         """Return the matching traces, and activate the filter for `WATCH_S`."""
         now = self.env.reactor.seconds()
-        watched_traces = self._watched
+        watched_traces = self._watched_traces
         self._filters[query.wanted] = now + WATCH_S
         since = now - query.past_s
         traces = list(
             {
                 id(trace): trace
-                for ended_at, trace in (*self._slow, *watched_traces)
+                for ended_at, trace in (*self._slow_traces, *watched_traces)
                 if ended_at >= since
             }.values()
         )
         traces += [
-            self._describe(request, now, has_ended=False)
+            self._make_trace(request, now, has_ended=False)
             for request in running_requests
             if request.foreground
         ]
-        traces = [trace for trace in traces if _is_wanted(trace, query.wanted)]
+        traces = [trace for trace in traces if _matches_filter(trace, query.wanted)]
         has_overflowed = len(watched_traces) == WATCHED_MAX and watched_traces[0][0] > since
         slowest_traces = nlargest(query.limit, traces, key=attrgetter("seconds"))
         return TraceReply(slowest_traces, has_overflowed or len(traces) > query.limit)
 
-    def _describe(self, request: Request, now: float, *, has_ended: bool) -> TracedRequest:
+    def _make_trace(self, request: Request, now: float, *, has_ended: bool) -> TracedRequest:
         entry = describe_request(request)
         timeline = request.timeline
         duration_s = now - request.started
         assert timeline is not None, "a request of a client has one"
         spent = timeline.spent()
-        spent[CLIENT] = spent.get(CLIENT, 0.0) + request.begun - request.started
+        spent[CLIENT] = spent.get(CLIENT, 0.0) + request.queued_at - request.started
         timings = sorted(spent.items(), key=lambda timing: -timing[1])
         return TracedRequest(
             node=self.name,
@@ -103,19 +103,21 @@ class Tracer:
             status=entry.status if has_ended else None,
             seconds=round(duration_s, 6),
             spent={
-                self._word(label): round(seconds, 6) for label, seconds in timings if seconds > 0
+                self._spent_key(label): round(seconds, 6)
+                for label, seconds in timings
+                if seconds > 0
             },
-            waits_for=None if has_ended else self._word(timeline.place),
+            waits_for=None if has_ended else self._spent_key(timeline.category),
         )
 
-    def _word(self, label: str) -> str:
+    def _spent_key(self, label: str) -> str:
         """Convert a timeline label into a key of `TracedRequest.spent`."""
         if label.startswith(":"):
             return label[1:]
         return "disk" if label == self.name else f"node {label}"
 
 
-def _is_wanted(request: TracedRequest, trace_filter: TraceFilter) -> bool:
+def _matches_filter(request: TracedRequest, trace_filter: TraceFilter) -> bool:
     has_key = trace_filter.key in ("", request.key, request.name)
     return (
         has_key

@@ -11,9 +11,9 @@ from dynamo.errors import BadRequest, NoSuchFile
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
 from dynamo.features.versioning.rules.history import written_ms
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, about, describe
+from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT
@@ -21,28 +21,32 @@ from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.authors import Author, author_of
 from dynamo.kernel.model.formats.versions import is_id
 from dynamo.kernel.model.names import check_bucket, check_key, decode_path
-from dynamo.rest.parameters import PAGE_LIMIT, Moment, read_count, read_query
+from dynamo.rest.parameters import PAGE_LIMIT, Timestamp, read_count, read_query
 from dynamo.text.timestamps import timestamp
 
 Versioning = Literal["off", "on", "paused"]
 
-PAGE = 1000
+PAGE_SIZE = 1000
 SCAN_MAX = 100_000_000
 """The default and maximum number of versions that one request searches for deleted files."""
 
 _STATES: dict[str, Versioning] = {"": "off", "Enabled": "on", "Suspended": "paused"}
-_NEXT_PAGE: Named = {"start_after": about(str, "The `next` value of the previous page.")}
-_OF_VERSIONS: Named = {**_NEXT_PAGE, **PAGE_LIMIT}
-_OF_DELETED: Named = {
-    "prefix": about(str, "The folder, such as `photos/`."),
-    "scan_limit": about(int, "End the page after about this many versions, even if it is empty."),
+_NEXT_PAGE: ParameterTypes = {
+    "start_after": documented(str, "The `next` value of the previous page.")
+}
+_VERSIONS_QUERY: ParameterTypes = {**_NEXT_PAGE, **PAGE_LIMIT}
+_DELETED_QUERY: ParameterTypes = {
+    "prefix": documented(str, "The folder, such as `photos/`."),
+    "scan_limit": documented(
+        int, "End the page after about this many versions, even if it is empty."
+    ),
     **_NEXT_PAGE,
 }
 
 
 class _Version(msgspec.Struct):
     id: str
-    modified: Moment
+    modified: Timestamp
     latest: bool
     deleted: bool
     """True for a delete marker, which has no size and no ETag."""
@@ -64,7 +68,7 @@ class _VersionPage(msgspec.Struct):
 
 class _DeletedFile(msgspec.Struct):
     key: str
-    deleted: Moment
+    deleted: Timestamp
     author: Author | None
 
 
@@ -88,20 +92,20 @@ class VersionsApi:
     @describe(
         "Versions",
         needs="ListBucketVersions",
-        query=_OF_VERSIONS,
-        answers={200: _VersionPage},
+        query=_VERSIONS_QUERY,
+        responses={200: _VersionPage},
         errors=(NoSuchFile,),
     )
-    async def list_versions(self, request: Request, bucket: str, key: str) -> Answer:
+    async def list_versions(self, request: Request, bucket: str, key: str) -> HttpResponse:
         """List the versions of a file."""
-        name = bucket_name(bucket)
+        name = decode_bucket_name(bucket)
         path = check_key(decode_path(key.encode()))
-        params = read_query(request, _OF_VERSIONS)
+        params = read_query(request, _VERSIONS_QUERY)
         start_after = params.get("start_after", "")
         if start_after and not is_id(start_after):
             raise BadRequest("bad_parameter", "start_after must be the id of a version.")
         bucket_info = await self.coordinator.find_bucket(name)
-        limit = min(read_count("limit", params.get("limit", str(PAGE)), 10**9), PAGE)
+        limit = min(read_count("limit", params.get("limit", str(PAGE_SIZE)), 10**9), PAGE_SIZE)
         page = await list_file_versions(
             self.coordinator,
             name,
@@ -115,36 +119,36 @@ class VersionsApi:
         if not versions and not start_after:
             raise NoSuchFile(name, path)
         content = _VersionPage(
-            versioning=versioning_word(bucket_info.properties),
+            versioning=versioning_state(bucket_info.properties),
             versions=[_version_json(file_version) for file_version in versions[:limit]],
             next=versions[limit - 1].id if len(versions) > limit else None,
         )
-        return json_answer(content)
+        return json_response(content)
 
     @app.route("/v1/buckets/<bucket>/deleted", methods=["GET"])
     @describe(
-        "Versions", needs="ListBucketVersions", query=_OF_DELETED, answers={200: _DeletedPage}
+        "Versions", needs="ListBucketVersions", query=_DELETED_QUERY, responses={200: _DeletedPage}
     )
-    async def list_deleted(self, request: Request, bucket: str) -> Answer:
+    async def list_deleted(self, request: Request, bucket: str) -> HttpResponse:
         """List the deleted files and folders in one folder."""
-        name = bucket_name(bucket)
-        params = read_query(request, _OF_DELETED)
+        name = decode_bucket_name(bucket)
+        params = read_query(request, _DELETED_QUERY)
         prefix = params.get("prefix", "")
         start_after = params.get("start_after", "")
         scan_limit = read_count("scan_limit", params.get("scan_limit", str(SCAN_MAX)), SCAN_MAX)
         bucket_info = await self.coordinator.find_bucket(name)
-        state = versioning_word(bucket_info.properties)
+        state = versioning_state(bucket_info.properties)
         if state == "off":
-            return json_answer(_DeletedPage(state, [], [], None))
+            return json_response(_DeletedPage(state, [], [], None))
         clock = self.coordinator.clock
         # Live versions cannot be skipped, so only a cursor lets a retry get further.
         deadline = clock.seconds() + self.coordinator.buckets.defaults.timeout
-        for _ in range(0, scan_limit, PAGE):
+        for _ in range(0, scan_limit, PAGE_SIZE):
             page = await self._find_deleted(name, state, prefix, start_after)
             if page.objects or page.prefixes or page.next is None or clock.seconds() > deadline:
                 break
             start_after = page.next
-        return json_answer(page)
+        return json_response(page)
 
     async def _find_deleted(
         self, name: str, state: Versioning, prefix: str, start_after: str
@@ -152,13 +156,13 @@ class VersionsApi:
         """Return the deleted files and folders among the next `PAGE_SIZE` versions."""
         list_args: dict[str, Any] = {"prefix": prefix, "delimiter": "/", "options": STRICT}
         page = await list_file_versions(
-            self.coordinator, name, start_after=(start_after, ""), limit=PAGE, **list_args
+            self.coordinator, name, start_after=(start_after, ""), limit=PAGE_SIZE, **list_args
         )
         deleted_prefixes = list(page.prefixes)
         if deleted_prefixes:
             # Every live file has a version, so this listing covers at least the same key range.
             live_page = await self.coordinator.list(
-                name, start_after=start_after, limit=PAGE, **list_args
+                name, start_after=start_after, limit=PAGE_SIZE, **list_args
             )
             deleted_prefixes = sorted(set(deleted_prefixes) - set(live_page.prefixes))
         next_key = "" if page.next is None else page.next[0]
@@ -174,11 +178,11 @@ class VersionsApi:
         return _DeletedPage(state, objects, deleted_prefixes, next_key or None)
 
 
-def bucket_name(path_segment: str) -> str:
+def decode_bucket_name(path_segment: str) -> str:
     return check_bucket(decode_path(path_segment.encode()))
 
 
-def versioning_word(properties: BucketProperties) -> Versioning:
+def versioning_state(properties: BucketProperties) -> Versioning:
     return _STATES[versioning_of(properties)]
 
 

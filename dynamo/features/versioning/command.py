@@ -9,13 +9,13 @@ from typing import Any
 
 import click
 
-from dynamo.client.failure import NOT_THERE, Failure
-from dynamo.client.node_client import NodeAnswer, NodeClient, quoted
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
+from dynamo.client.node_client import NodeAnswer, NodeClient, quote_segment
 from dynamo.client.paging import paginate
-from dynamo.client.paths import STORED_PATH, StoredPath, read_path
+from dynamo.client.paths import STORED_PATH, StoredPath, parse_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import print_table
-from dynamo.text.phrases import MISSING, format_author, moment, printable, size
+from dynamo.text.phrases import MISSING, format_author, printable, render_size, render_time
 
 
 @click.command()
@@ -27,16 +27,18 @@ def command(session: Session, file: str) -> None:
     The newest version comes first. Restore one with `dynamo restore`, or download it with `dynamo
     cp --version`.
     """
-    stored_path = read_path(file)
+    stored_path = parse_path(file)
     client = session.client()
-    bucket_url = f"/v1/buckets/{quoted(stored_path.bucket)}"
+    bucket_url = f"/v1/buckets/{quote_segment(stored_path.bucket)}"
     if stored_path.is_folder:
-        responses = list(_pages(client, f"{bucket_url}/deleted", {"prefix": stored_path.key}))
+        responses = list(_fetch_pages(client, f"{bucket_url}/deleted", {"prefix": stored_path.key}))
     else:
-        responses = list(_pages(client, f"{bucket_url}/versions/{quoted(stored_path.key)}", {}))
+        responses = list(
+            _fetch_pages(client, f"{bucket_url}/versions/{quote_segment(stored_path.key)}", {})
+        )
     if session.as_json:
         for response in responses:
-            session.print_answer(response)
+            session.print_response(response)
         return
     pages = [response.json() for response in responses]
     now = session.timing.wall()
@@ -46,7 +48,7 @@ def command(session: Session, file: str) -> None:
         versions = [version for page in pages for version in page["versions"]]
         versions_per_second = Counter(version["modified"][:19] for version in versions)
         rows = [
-            _row(version, now, versions_per_second[version["modified"][:19]] > 1)
+            _format_row(version, now, versions_per_second[version["modified"][:19]] > 1)
             for version in versions
         ]
         print_table(("VERSION", "WRITTEN", "SIZE", "STATE", "BY"), rows, right="SIZE")
@@ -62,7 +64,7 @@ def command(session: Session, file: str) -> None:
 
 def _print_siblings(client: NodeClient, stored_path: StoredPath, now: float) -> None:
     """List the siblings of a file if it has several. Its history shows only the newest."""
-    response = client.ask(
+    response = client.request(
         "GET", stored_path.url, headers={"Range": "bytes=0-0"}, accept=(400, 403, 404, 416)
     )
     if response.status == 300:
@@ -71,40 +73,42 @@ def _print_siblings(client: NodeClient, stored_path: StoredPath, now: float) -> 
         )
         siblings = response.json()["versions"]
         rows = [
-            (sibling["id"], moment(sibling["modified"], now), size(sibling["size"]))
+            (sibling["id"], render_time(sibling["modified"], now), render_size(sibling["size"]))
             for sibling in siblings
         ]
         print_table(("SIBLING", "WRITTEN", "SIZE"), rows, right="SIZE")
 
 
-def _pages(client: NodeClient, path: str, query: dict[str, str]) -> Iterator[NodeAnswer]:
-    for response in paginate(lambda cursor: client.ask("GET", path, query | cursor, accept=(404,))):
+def _fetch_pages(client: NodeClient, path: str, query: dict[str, str]) -> Iterator[NodeAnswer]:
+    for response in paginate(
+        lambda cursor: client.request("GET", path, query | cursor, accept=(404,))
+    ):
         if response.status == 404:
-            raise _not_found(client, response)
+            raise _not_found_failure(client, response)
         yield response
 
 
-def _not_found(client: NodeClient, response: NodeAnswer) -> Failure:
+def _not_found_failure(client: NodeClient, response: NodeAnswer) -> Failure:
     if b'"no_such_file"' not in response.body:
-        return client.failure(response)
+        return client.make_failure(response)
     advice = "To list the deleted files in a folder, end its name with a slash."
-    return Failure(f"There is no such file, and it has no old versions. {advice}", NOT_THERE)
+    return Failure(f"There is no such file, and it has no old versions. {advice}", EXIT_NOT_FOUND)
 
 
-def _row(version: Mapping[str, Any], now: float, shares_second: bool) -> tuple[str, ...]:
+def _format_row(version: Mapping[str, Any], now: float, shares_second: bool) -> tuple[str, ...]:
     """Format a version as a table row, with a time precise enough for `restore --as-of`."""
-    modified_at = moment(version["modified"], now, with_seconds=True)
+    modified_at = render_time(version["modified"], now, with_seconds=True)
     if shares_second:
         modified_at = re.sub(r":\d\d:\d\d", rf"\g<0>{version['modified'][19:23]}", modified_at)
     state = "deleted" if version["deleted"] else "current" if version["latest"] else "old"
-    size_label = MISSING if version["size"] is None else size(version["size"])
+    size_label = MISSING if version["size"] is None else render_size(version["size"])
     return version["id"], modified_at, size_label, state, format_author(version.get("author"))
 
 
 def _print_deleted(folder: StoredPath, pages: list[Any], now: float) -> None:
     rows = [(name, "", "") for page in pages for name in page["prefixes"]]
     for file in (file for page in pages for file in page["objects"]):
-        deleted_at = moment(file["deleted"], now, with_seconds=True)
+        deleted_at = render_time(file["deleted"], now, with_seconds=True)
         rows.append((file["key"], deleted_at, format_author(file.get("author"))))
     if rows:
         full_rows = [(f"{folder.bucket}/{key}", *columns) for key, *columns in rows]

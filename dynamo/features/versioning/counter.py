@@ -24,13 +24,13 @@ class VersionCounter:
     """Implements the storage layer's `FileCounter`. The `census` task calls `step`."""
 
     records: RecordStore
-    _waiting: list[tuple[bytes, bool]] = attrs.field(factory=list)
+    _scan_queue: list[tuple[bytes, bool]] = attrs.field(factory=list)
     """Buckets to scan, as (bucket ID, whether to restart the scan)."""
 
     _rescanned: set[bytes] = attrs.field(factory=set)
     """Buckets already rescanned after a count mismatch, so that a lasting one causes no loop."""
 
-    _rest: int = 0
+    _idle_steps_left: int = 0
     _runs: DeletedRuns = attrs.field(factory=DeletedRuns)
 
     def count_change(
@@ -61,23 +61,23 @@ class VersionCounter:
 
     async def step(self) -> bool:
         """Count one batch of files. Return True if more remain."""
-        if not self._waiting:
-            self._rest -= 1
-            if self._rest < 0:
-                self._waiting = self._find_uncounted()
-                self._rest = IDLE_STEPS
-            return bool(self._waiting)
-        bucket_id, must_restart = self._waiting.pop()
+        if not self._scan_queue:
+            self._idle_steps_left -= 1
+            if self._idle_steps_left < 0:
+                self._scan_queue = self._find_uncounted()
+                self._idle_steps_left = IDLE_STEPS
+            return bool(self._scan_queue)
+        bucket_id, must_restart = self._scan_queue.pop()
 
         def advance_scan(txn: Transaction, effects: CommitEffects) -> bool:
             count = version_counts.read_count(txn, bucket_id) or VersionCount()
             count = VersionCount(count.hidden) if must_restart else count
-            version_counts.advance(txn, bucket_id, count)
+            version_counts.advance_scan(txn, bucket_id, count)
             return count.passed is not None
 
         if await self.records.submit(advance_scan, frees_space=True):
-            self._waiting.append((bucket_id, False))
-        return bool(self._waiting)
+            self._scan_queue.append((bucket_id, False))
+        return bool(self._scan_queue)
 
     def _find_uncounted(self) -> list[tuple[bytes, bool]]:
         view = self.records.engine.view()

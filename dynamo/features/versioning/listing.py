@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 from msgspec.structs import replace
 
-from dynamo.features.versioning.reader import NEWEST, VersionScan
+from dynamo.features.versioning.reader import NEWEST_FETCH, VersionScan
 from dynamo.features.versioning.rules.file_versions import (
     SALT_MAX,
     FileVersion,
@@ -21,7 +21,7 @@ from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.coordinator.scans import MergedScan
 from dynamo.kernel.coordinator.skipping_scan import TOMBSTONES, SkippingScan
-from dynamo.kernel.model.folders import AFTER_COLOCATED, group_of
+from dynamo.kernel.model.folders import AFTER_COLOCATED, common_prefix_of
 from dynamo.kernel.model.formats.versions import NULL, make_id, record_key, stamp_of
 from dynamo.kernel.model.record import Version
 
@@ -37,7 +37,7 @@ class VersionPage:
 
 
 @attrs.frozen
-class _Resumed:
+class _ResumePoint:
     """The state needed to resume a version listing."""
 
     after: bytes
@@ -80,12 +80,12 @@ async def list_file_versions(
             is_latest=resume_point.is_latest,
             latest_null=null_stamp_max,
         )
-        return await _collect(SkippingScan(merge, TOMBSTONES, bounded), order, query)
+        return await _collect_versions(SkippingScan(merge, TOMBSTONES, bounded), order, query)
 
-    with replicas.in_flight.work():
-        resume_point = _Resumed(key.encode() + AFTER_COLOCATED if key else b"")
+    with replicas.in_flight.track():
+        resume_point = _ResumePoint(key.encode() + AFTER_COLOCATED if key else b"")
         if version_id and key.startswith(prefix):
-            resume_point = await _resume(
+            resume_point = await _find_resume_point(
                 replicas, bucket_info.bucket_id, quorum, key, version_id, null_stamp_max
             )
         first_scan = replace(
@@ -94,14 +94,14 @@ async def list_file_versions(
         return await replicas.scanner.scan(quorum, first_scan, collect_page)
 
 
-async def _resume(
+async def _find_resume_point(
     replicas: Replicas,
     bucket_id: bytes,
     quorum: QuorumOptions,
     key: str,
     version_id: str,
     null_stamp_max: int,
-) -> _Resumed:
+) -> _ResumePoint:
     """Compute the state needed to resume a listing after the given key and version ID."""
 
     async def find_null_and_newest(merge: MergedScan) -> tuple[Version | None, FileVersion | None]:
@@ -116,15 +116,15 @@ async def _resume(
         return null_version, next(iter(versions or order.finish()), None)
 
     null_version, newest_version = await replicas.scan_file(
-        bucket_id, quorum, key, NEWEST, find_null_and_newest
+        bucket_id, quorum, key, NEWEST_FETCH, find_null_and_newest
     )
     if version_id == NULL:
         if null_version is None:
             # The null version was deleted since the last page. Restart at the file's newest
             # version, because duplicates are safer than omissions.
-            return _Resumed(key.encode())
+            return _ResumePoint(key.encode())
         after = record_key(key, make_id(null_position(null_version, null_stamp_max), SALT_MAX))
-        return _Resumed(after.encode(), key, is_latest=False)
+        return _ResumePoint(after.encode(), key, is_latest=False)
     if null_version is not None and null_position(null_version, null_stamp_max) > stamp_of(
         version_id
     ):
@@ -132,17 +132,19 @@ async def _resume(
     is_latest = null_version is not None
     if newest_version is not None and newest_version.id != NULL:
         is_latest = newest_version.id > version_id
-    return _Resumed(record_key(key, version_id).encode(), key, null_version, is_latest)
+    return _ResumePoint(record_key(key, version_id).encode(), key, null_version, is_latest)
 
 
-async def _collect(scan: SkippingScan, order: VersionOrder, query: PageQuery) -> VersionPage:
+async def _collect_versions(
+    scan: SkippingScan, order: VersionOrder, query: PageQuery
+) -> VersionPage:
     prefix, delimiter, start_key, limit, _ = query
     version_scan = VersionScan(scan, order)
     versions: list[FileVersion] = []
     prefixes: list[str] = []
     cursor = "", ""
     while (version := await version_scan.next()) is not None:
-        common_prefix = group_of(version.key, prefix, delimiter)
+        common_prefix = common_prefix_of(version.key, prefix, delimiter)
         if common_prefix and common_prefix == start_key:
             version_scan.skip(common_prefix)
             continue

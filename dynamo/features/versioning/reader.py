@@ -20,7 +20,7 @@ from dynamo.kernel.coordinator.file_scan import FileScan
 from dynamo.kernel.coordinator.listing import RecordScan
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
-from dynamo.kernel.coordinator.scans import FETCH, MergedScan
+from dynamo.kernel.coordinator.scans import FETCH_KEYS, MergedScan
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.folders import position_before
 from dynamo.kernel.model.formats.versions import (
@@ -34,14 +34,14 @@ from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import RETRIED_MS, Record
 from dynamo.kernel.wire.peer_messages import Scan
 
-NEWEST = 2
+NEWEST_FETCH = 2
 """Records fetched to find the current version: the null version and the newest other one."""
 
 RETRIES_MAX = 100
 """Maximum versions searched for an earlier attempt of a write."""
 
 
-Try = tuple[str, Record]
+AttemptRecord = tuple[str, Record]
 """The ID and record of a version written by an earlier attempt. It may since have been deleted."""
 
 
@@ -82,14 +82,14 @@ class _AttemptScan:
     """Wraps a record scan, and collects the versions written by attempts of `write_id`."""
 
     records: RecordScan
-    write: bytes
-    tries: list[Try] = attrs.field(factory=list)
+    write_id: bytes
+    attempts: list[AttemptRecord] = attrs.field(factory=list)
 
     async def next(self) -> tuple[bytes, Record] | None:
         entry = await self.records.next()
         version_id = entry and version_id_of(entry[0].decode())
-        if entry and version_id and entry[1].has_write(self.write):
-            self.tries.append((version_id, entry[1]))
+        if entry and version_id and entry[1].has_write(self.write_id):
+            self.attempts.append((version_id, entry[1]))
         return entry
 
     def skip(self, group: bytes) -> None:
@@ -119,15 +119,15 @@ async def find_newest(
         if newest is not None and not newest.version.is_readable:
             merge.require_readable(record_key(key, newest.id).encode())
         for raw_key, record, copies in merge.copies or ():
-            if is_ring_changing or not _are_equal(record, copies, quorum):
+            if is_ring_changing or not _replicas_agree(record, copies, quorum):
                 record_id = (bucket.bucket_id, raw_key)
-                await replicas.write_back.confirm(record_id, record, copies, quorum, since)
+                await replicas.write_back.ensure_majority(record_id, record, copies, quorum, since)
         return newest, merge.nodes
 
     is_ring_changing = replicas.view.second_ring is not None
-    with replicas.in_flight.work() as since:
+    with replicas.in_flight.track() as since:
         return await replicas.scan_file(
-            bucket.bucket_id, quorum, key, NEWEST, scan_newest, full=full, with_body=with_body
+            bucket.bucket_id, quorum, key, NEWEST_FETCH, scan_newest, full=full, with_body=with_body
         )
 
 
@@ -159,14 +159,14 @@ async def read_version_records(
 
 async def find_attempts(
     replicas: Replicas, bucket_id: bytes, quorum: QuorumOptions, key: str, write_id: bytes
-) -> tuple[FileVersion | None, list[Try]]:
+) -> tuple[FileVersion | None, list[AttemptRecord]]:
     """Return a file's newest version, and the versions from attempts of `write_id`, newest first.
 
     Concurrent attempts may each have created one. The search stops at the idempotency window.
     """
     oldest_stamp = (replicas.wall_ms() - RETRIED_MS) << LOGICAL_BITS
 
-    async def scan_attempts(merge: MergedScan) -> tuple[FileVersion | None, list[Try]]:
+    async def scan_attempts(merge: MergedScan) -> tuple[FileVersion | None, list[AttemptRecord]]:
         # The tombstone of an earlier attempt must be found, or the retry would revive it.
         window_end = record_key(key, make_id(max(oldest_stamp, 0), SALT_MAX)).encode()
         scan = _AttemptScan(FileScan(merge, window_end), write_id)
@@ -178,12 +178,12 @@ async def find_attempts(
             if version is None or max(version.stamp, version.version.stamp) < oldest_stamp:
                 break
         # The version `null` is read first, and is the oldest.
-        return newest, sorted(scan.tries, key=lambda attempt: attempt[0] == NULL)
+        return newest, sorted(scan.attempts, key=lambda attempt: attempt[0] == NULL)
 
-    return await replicas.scan_file(bucket_id, quorum, key, FETCH, scan_attempts)
+    return await replicas.scan_file(bucket_id, quorum, key, FETCH_KEYS, scan_attempts)
 
 
-async def changed_by(
+async def find_changed_version(
     replicas: Replicas, bucket_id: bytes, quorum: QuorumOptions, key: str, write_id: bytes
 ) -> str:
     """Return the ID of the version whose metadata was changed under this write ID, or ""."""
@@ -197,9 +197,9 @@ async def changed_by(
                 return version_id_of(entry[0].decode())
         return ""
 
-    return await replicas.scan_file(bucket_id, quorum, key, FETCH, scan_for_write)
+    return await replicas.scan_file(bucket_id, quorum, key, FETCH_KEYS, scan_for_write)
 
 
-def _are_equal(record: Record, copies: dict[str, Record], quorum: QuorumOptions) -> bool:
+def _replicas_agree(record: Record, copies: dict[str, Record], quorum: QuorumOptions) -> bool:
     """Return True if all R replicas returned the same versions of a record."""
     return len(copies) == quorum.r and all(map(record.has_same_versions, copies.values()))

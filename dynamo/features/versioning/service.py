@@ -13,7 +13,13 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import QuorumNotMet
-from dynamo.features.versioning.reader import NEWEST, Try, VersionScan, find_attempts, find_newest
+from dynamo.features.versioning.reader import (
+    NEWEST_FETCH,
+    AttemptRecord,
+    VersionScan,
+    find_attempts,
+    find_newest,
+)
 from dynamo.features.versioning.rules.file_versions import (
     FileVersion,
     VersionOrder,
@@ -55,13 +61,15 @@ class VersionedFiles:
             make_delete_marker(replicas.write_id(attempt)), request.author
         )
         is_enabled = versioning_of(bucket.properties) == "Enabled"
-        attempts = list[Try]()
+        attempts = list[AttemptRecord]()
         if attempt is not None and is_enabled:
             newest, attempts = await find_attempts(
                 replicas, bucket.bucket_id, quorum, key, attempt.write
             )
         else:
-            newest = await replicas.scan_file(bucket.bucket_id, quorum, key, NEWEST, _first_version)
+            newest = await replicas.scan_file(
+                bucket.bucket_id, quorum, key, NEWEST_FETCH, _first_version
+            )
         newest_stamp = 0 if newest is None else max(newest.stamp, newest.version.stamp)
         if is_enabled and not attempts:
             version_id = make_id(replicas.stamp(newest_stamp), replicas.rng.getrandbits(32))
@@ -85,7 +93,9 @@ class VersionedFiles:
             newest, nodes = await find_newest(
                 replicas, bucket, quorum, key, full=True, with_body=with_body
             )
-            if newest is not None and _is_enough(version := _as_shown(newest.version), options):
+            if newest is not None and _has_needed_data(
+                version := _marker_to_tombstone(newest.version), options
+            ):
                 return ReadResult(
                     bucket=bucket,
                     key=key,
@@ -101,11 +111,13 @@ class VersionedFiles:
             )
             if newest is None or read_result.record.siblings():
                 # The version `null` may have become a delete marker.
-                versions = tuple(map(_as_shown, read_result.record.versions))
+                versions = tuple(map(_marker_to_tombstone, read_result.record.versions))
                 return replace(read_result, record=replace(read_result.record, versions=versions))
             # The version was deleted concurrently. Find the next one.
 
-    async def look(self, bucket: Bucket, key: str, quorum: QuorumOptions, write: bytes) -> Record:
+    async def read_metadata(
+        self, bucket: Bucket, key: str, quorum: QuorumOptions, write: bytes
+    ) -> Record:
         if write:
             _, attempts = await find_attempts(self.replicas, bucket.bucket_id, quorum, key, write)
             if attempts:
@@ -156,11 +168,11 @@ async def _first_version(merge: MergedScan) -> FileVersion | None:
     return await VersionScan(FileScan(merge)).next()
 
 
-def _is_enough(version: Version, options: RequestOptions) -> bool:
+def _has_needed_data(version: Version, options: RequestOptions) -> bool:
     """Return True if a scanned version has all the data that the read needs."""
     return not version.stripped or (options.brief and version.chunk_size > 0)
 
 
-def _as_shown(version: Version) -> Version:
+def _marker_to_tombstone(version: Version) -> Version:
     """Present a delete marker as a tombstone. Return other versions unchanged."""
     return replace(version, deleted=True, stripped=False) if is_delete_marker(version) else version

@@ -9,11 +9,11 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
-from dynamo.errors import CallersFault, NoSuchFile, NotReady, Replaced
-from dynamo.features.versioning.reader import changed_by
+from dynamo.errors import CallersFault, NoSuchFile, NotReady, ResultReplaced
+from dynamo.features.versioning.reader import find_changed_version
 from dynamo.kernel.coordinator.bodies.uploads import ReceivedBody
 from dynamo.kernel.coordinator.client_disconnects import (
-    SOON_S,
+    READ_AGE_MAX_S,
     never_disconnects,
     require_recent_read,
 )
@@ -63,14 +63,14 @@ async def update_attributes(
         bucket_info = await replicas.find_bucket(bucket)
         if has_versions(bucket_info.properties):
             quorum = replicas.quorum_for(bucket_info, options, "read")
-            version_id = await changed_by(
+            version_id = await find_changed_version(
                 replicas, bucket_info.bucket_id, quorum, key, attempt.write
             )
     version_id = version_id or current_id
     try:
         version_ref = (bucket, key, version_id)
         return await _write_change(coordinator, version_ref, edit, options, attempt, client_left)
-    except Replaced:
+    except ResultReplaced:
         return version_id
 
 
@@ -82,15 +82,15 @@ async def _write_change(
     attempt: Attempt | None,
     client_left: Callable[[], bool],
 ) -> str:
-    """Edit the version (bucket, key, version ID). Raise `Replaced` for a superseded retry."""
+    """Edit the version (bucket, key, version ID). Raise `ResultReplaced` for a superseded retry."""
     clock = coordinator.clock
     write_id = coordinator.replicas.write_id(attempt)
-    with coordinator.replicas.in_flight.work():
+    with coordinator.replicas.in_flight.track():
         read_at = clock.seconds()
         read_result, draft = await _read_change(coordinator, version_ref, edit, write_id, options)
-        pinned_body = await _keep_chunks(coordinator, read_result, draft, options)
+        pinned_body = await _pin_chunks(coordinator, read_result, draft, options)
         try:
-            if clock.seconds() > read_at + SOON_S / 2:
+            if clock.seconds() > read_at + READ_AGE_MAX_S / 2:
                 # Pinning the chunks was slow, so reread the version in case it changed.
                 read_at = clock.seconds()
                 version_ref = (*version_ref[:2], read_result.version_id)
@@ -112,7 +112,7 @@ async def _write_change(
             raise
         quorum = coordinator.replicas.quorum_for(read_result.bucket, options, "write")
         coordinator.contents.release_fallbacks(
-            pinned_body, read_result.bucket, _record_of(read_result), quorum
+            pinned_body, read_result.bucket, _record_key_of(read_result), quorum
         )
     return read_result.version_id
 
@@ -138,7 +138,7 @@ async def _read_change(
                 # The earlier attempt may have missed its quorum, so it is replicated again. Its
                 # context must not cover siblings that were written since.
                 return replace(read_result, record=Record()), version.change(write_id, ())
-        raise Replaced
+        raise ResultReplaced
     if not siblings:
         raise NoSuchFile(bucket, key)
     if len(siblings) > 1:
@@ -147,15 +147,17 @@ async def _read_change(
     return read_result, siblings[0].change(write_id, notes)
 
 
-async def _keep_chunks(
+async def _pin_chunks(
     coordinator: Coordinator, read_result: ReadResult, draft: Version, options: RequestOptions
 ) -> ReceivedBody:
     """Pin the chunks that `draft` references on the replicas until it is stored."""
     if not draft.chunks or draft.coded:  # Fragments are not purged during this request.
         return ReceivedBody(draft)
     quorum = coordinator.replicas.quorum_for(read_result.bucket, options, "write")
-    targets = coordinator.contents.targets(read_result.bucket, _record_of(read_result), quorum)
-    stored_body = coordinator.contents.stored(read_result, draft)
+    targets = coordinator.contents.select_targets(
+        read_result.bucket, _record_key_of(read_result), quorum
+    )
+    stored_body = coordinator.contents.stored_body(read_result, draft)
     return await coordinator.bodies.share(
         stored_body, Upload(body=stored_body), targets, draft.write
     )
@@ -211,10 +213,10 @@ async def replace_version(
     bucket_id = read_result.bucket.bucket_id
     context = read_result.record.context
     request = WriteRequest(
-        bucket_id, _record_of(read_result), draft, context, quorum, attempt, client_left
+        bucket_id, _record_key_of(read_result), draft, context, quorum, attempt, client_left
     )
     await coordinator.replicas.write(request)
 
 
-def _record_of(read_result: ReadResult) -> bytes:
+def _record_key_of(read_result: ReadResult) -> bytes:
     return record_key(read_result.key, read_result.version_id or NULL).encode()

@@ -29,7 +29,7 @@ DELETED_MAX = 1000
 REMEMBERED_MIN = 16
 """A shorter run of tombstones is read again by the next update."""
 
-_ROW = b"versions:"
+_ROW_PREFIX = b"versions:"
 
 
 class VersionCount(msgspec.Struct, array_like=True):
@@ -56,7 +56,7 @@ class OwnedVersions:
     name: bytes
 
     def read(self, version_id: str) -> Record:
-        row = row_keys.row(self.bucket_id, self.key_of(version_id))
+        row = row_keys.row_key(self.bucket_id, self.key_of(version_id))
         data = self.view.get(RECORDS, row)
         return EMPTY if data is None else decode_owned(row, data)
 
@@ -67,19 +67,25 @@ class OwnedVersions:
         """Yield the ids and the records of the versions other than `null`, the newest first."""
         prefix = self.key_of("")
         start_key = max(prefix, after + b"\0")
-        for key, data in row_keys.walk(self.view, RECORDS, self.bucket_id, start_key):
+        for key, data in row_keys.walk_keys(self.view, RECORDS, self.bucket_id, start_key):
             if not key.startswith(prefix):
                 return
-            yield key[len(prefix) :].decode(), decode_owned(row_keys.row(self.bucket_id, key), data)
+            yield (
+                key[len(prefix) :].decode(),
+                decode_owned(row_keys.row_key(self.bucket_id, key), data),
+            )
 
 
 def read_count(view: View, bucket_id: bytes) -> VersionCount | None:
-    encoded_count = read_optional_fact(view, _ROW + bucket_id)
+    encoded_count = read_optional_fact(view, _ROW_PREFIX + bucket_id)
     return _decode(encoded_count) if encoded_count else None
 
 
 def list_counted(view: View) -> list[bytes]:
-    return [row.removeprefix(_ROW) for row, _ in view.scan("meta", _ROW, after_prefix(_ROW))]
+    return [
+        row.removeprefix(_ROW_PREFIX)
+        for row, _ in view.scan("meta", _ROW_PREFIX, after_prefix(_ROW_PREFIX))
+    ]
 
 
 def update_counts(
@@ -106,17 +112,17 @@ def update_counts(
     record_delta = bool(new.siblings()) - bool(old.siblings())
     hidden_delta = (
         record_delta
-        - _exists([*other_versions, (version_id, new)])
-        + _exists([*other_versions, (version_id, old)])
+        - _is_file_visible([*other_versions, (version_id, new)])
+        + _is_file_visible([*other_versions, (version_id, old)])
     )
     count.hidden += hidden_delta
     if count.passed is None or file.name <= count.passed:
         count.passed_records += record_delta
         count.passed_hidden += hidden_delta
     if is_new:
-        advance(txn, file.bucket_id, count)  # One step covers a new bucket.
+        advance_scan(txn, file.bucket_id, count)  # One step covers a new bucket.
     elif record_delta or hidden_delta or count.passed == b"":
-        _store(txn, file.bucket_id, count)
+        _store_count(txn, file.bucket_id, count)
 
 
 def _find_newest_other(
@@ -140,11 +146,13 @@ def _find_newest_other(
     return [], position, skipped_count
 
 
-def advance(txn: Transaction, bucket_id: bytes, count: VersionCount) -> None:
+def advance_scan(txn: Transaction, bucket_id: bytes, count: VersionCount) -> None:
     """Run one step of the full scan, and store the count."""
     scanned_count = 0
     while count.passed is not None and scanned_count < SCANNED_MAX:
-        key, _ = next(row_keys.walk(txn, RECORDS, bucket_id, count.passed + b"\1"), (None, None))
+        key, _ = next(
+            row_keys.walk_keys(txn, RECORDS, bucket_id, count.passed + b"\1"), (None, None)
+        )
         if key is None:
             count.passed = None
             count.hidden = count.passed_hidden
@@ -160,11 +168,11 @@ def advance(txn: Transaction, bucket_id: bytes, count: VersionCount) -> None:
                 newest_versions[1:] = newest_versions[1:] or [(version_id, record)]
         scanned_count += 1
         count.passed_records += record_count
-        count.passed_hidden += record_count - _exists(newest_versions)
-    _store(txn, bucket_id, count)
+        count.passed_hidden += record_count - _is_file_visible(newest_versions)
+    _store_count(txn, bucket_id, count)
 
 
-def _exists(versions: list[tuple[str, Record]]) -> bool:
+def _is_file_visible(versions: list[tuple[str, Record]]) -> bool:
     """Return True if there is a newest live version and it is not a delete marker."""
     live_versions = [
         (version_id, record.siblings()[0]) for version_id, record in versions if record.siblings()
@@ -181,8 +189,8 @@ def _exists(versions: list[tuple[str, Record]]) -> bool:
     return current_version is not None and not is_delete_marker(current_version)
 
 
-def _store(txn: Transaction, bucket_id: bytes, count: VersionCount) -> None:
+def _store_count(txn: Transaction, bucket_id: bytes, count: VersionCount) -> None:
     if count.passed is None and count.passed_records <= 0:
-        txn.delete("meta", _ROW + bucket_id)
+        txn.delete("meta", _ROW_PREFIX + bucket_id)
     else:
-        write_fact(txn, _ROW + bucket_id, msgspec.msgpack.encode(count))
+        write_fact(txn, _ROW_PREFIX + bucket_id, msgspec.msgpack.encode(count))

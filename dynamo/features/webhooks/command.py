@@ -10,23 +10,23 @@ from typing import Any
 import click
 
 from dynamo.client.command_aliases import AliasGroup
-from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.login import read_ca
-from dynamo.client.node_client import NodeClient, quoted
+from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.client.option_types import SECONDS
-from dynamo.client.paths import BUCKET_NAME, STORED_PATH, read_path
+from dynamo.client.paths import BUCKET_NAME, STORED_PATH, parse_path
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import print_table
 from dynamo.features.deliveries.status_table import print_deliveries
-from dynamo.text.phrases import names, printable
+from dynamo.text.phrases import printable, render_names
 
 Json = Mapping[str, Any]
 
 _VARIABLES = {"token": "DYNAMO_WEBHOOK_TOKEN", "secret": "DYNAMO_WEBHOOK_SECRET"}
-_WORDS = {"s3:ObjectCreated:*": "created", "s3:ObjectRemoved:*": "deleted"}
+_EVENT_LABELS = {"s3:ObjectCreated:*": "created", "s3:ObjectRemoved:*": "deleted"}
 
 
-def with_webhook(subcommand: Callable[..., Any]) -> Callable[..., Any]:
+def with_webhook_options(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     """Add the webhook connection options, such as --timeout and --ca, to a subcommand."""
     ca_help = "CA certificate of the receiver, if the nodes do not already trust it."
     for option in (
@@ -43,7 +43,7 @@ def with_webhook(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     return subcommand
 
 
-def _read_webhook(url: str, ca: str | None, **options: Any) -> dict[str, Any]:
+def _make_webhook_body(url: str, ca: str | None, **options: Any) -> dict[str, Any]:
     """Build the request body for a webhook from the options that the user set."""
     secrets = {field: os.environ.get(variable) for field, variable in _VARIABLES.items()}
     body = {"url": url, "ca": ca and read_ca(ca), **options}
@@ -63,9 +63,9 @@ def command() -> None:
     "--suffix", default="", help="Only send events for names with this suffix, such as .jpg."
 )
 @click.option(
-    "--only", type=click.Choice(list(_WORDS.values())), help="Only send this type of event."
+    "--only", type=click.Choice(list(_EVENT_LABELS.values())), help="Only send this type of event."
 )
-@with_webhook
+@with_webhook_options
 @with_cluster
 def add(
     session: Session, place: str, target: str, suffix: str, only: str | None, **options: Any
@@ -78,34 +78,34 @@ def add(
     Run the command again to change the token or an option.
     """
     client = session.client()
-    source = read_path(place)
+    source = parse_path(place)
     name = target
     if "://" in target:
-        body = {**_read_webhook(target, **options), "only_for": source.bucket}
-        name = client.ask("POST", "/v1/webhooks", body=body).json()["name"]
+        body = {**_make_webhook_body(target, **options), "only_for": source.bucket}
+        name = client.request("POST", "/v1/webhooks", body=body).json()["name"]
     elif any(value is not None for value in options.values()):
         raise click.UsageError(
             "These options require a URL. For a named webhook, use `dynamo webhook allow`."
         )
     rule = {"webhook": name, "prefix": source.key, "suffix": suffix, "events": only and [only]}
-    response = client.ask("POST", _path_of(source.bucket), body=rule)
+    response = client.request("POST", _rules_path(source.bucket), body=rule)
     message = f"The webhook {name} now receives events for {source}."
-    session.print_or_say(response, f"{message} `dynamo webhook ls` shows the delivery status.")
+    session.report_result(response, f"{message} `dynamo webhook ls` shows the delivery status.")
 
 
 @command.command("ls")
 @click.argument("bucket", type=BUCKET_NAME, default="")
 @with_cluster
-def listed(session: Session, bucket: str) -> None:
+def list_webhooks(session: Session, bucket: str) -> None:
     """List webhooks and their delivery lag. Omitting BUCKET requires the admin token."""
     client = session.client()
     states = _read_states(client, bucket)
     rules = [
         {"bucket": name, **rule}
         for name in sorted({state["bucket"] for state in states})
-        for rule in client.ask("GET", _path_of(name)).json()["rules"]
+        for rule in client.request("GET", _rules_path(name)).json()["rules"]
     ]
-    webhooks = [] if bucket else client.ask("GET", "/v1/webhooks").json()["webhooks"]
+    webhooks = [] if bucket else client.request("GET", "/v1/webhooks").json()["webhooks"]
     if session.as_json:
         output = {"rules": rules, "deliveries": states, "webhooks": webhooks}
         click.echo(json.dumps(output, ensure_ascii=False))
@@ -129,7 +129,7 @@ def listed(session: Session, bucket: str) -> None:
 
 
 def _describe_rule(rule: Json) -> tuple[str, str, str, str]:
-    events = ", ".join(_WORDS.get(event, event) for event in rule["events"])
+    events = ", ".join(_EVENT_LABELS.get(event, event) for event in rule["events"])
     files = f"{rule['bucket']}/{rule['prefix']}*{rule['suffix']}"
     return rule["webhook"], rule["address"] or "unknown", files, events
 
@@ -143,24 +143,26 @@ def remove(session: Session, bucket: str, name: str, yes: bool) -> None:
     """Stop sending a bucket's events to a webhook. NAME is required if it has several."""
     client = session.client()
     used_names = sorted(
-        {rule["webhook"] for rule in client.ask("GET", _path_of(bucket)).json()["rules"]}
+        {rule["webhook"] for rule in client.request("GET", _rules_path(bucket)).json()["rules"]}
     )
     if not used_names or name not in ("", *used_names):
-        raise Failure(printable(f"{bucket} has no webhook {name}".strip() + "."), NOT_THERE)
+        raise Failure(printable(f"{bucket} has no webhook {name}".strip() + "."), EXIT_NOT_FOUND)
     if not name and len(used_names) > 1:
-        raise Failure(f"{printable(bucket)} has several webhooks: {names(used_names)}. Name one.")
+        raise Failure(
+            f"{printable(bucket)} has several webhooks: {render_names(used_names)}. Name one."
+        )
     name = name or used_names[0]
     states = (state for state in _read_states(client, bucket) if state["target"] == name)
     if any(state["state"] != "current" for state in states):
         confirm(f"Any undelivered events for {name} will be discarded. Remove the webhook?", yes)
-    response = client.ask("DELETE", f"{_path_of(bucket)}/{quoted(name)}")
-    session.print_or_say(response, f"{name} no longer receives events for {printable(bucket)}.")
+    response = client.request("DELETE", f"{_rules_path(bucket)}/{quote_segment(name)}")
+    session.report_result(response, f"{name} no longer receives events for {printable(bucket)}.")
 
 
 @command.command("allow")
 @click.argument("name")
 @click.argument("url")
-@with_webhook
+@with_webhook_options
 @with_cluster
 def allow(session: Session, name: str, url: str, **options: Any) -> None:
     """Register a webhook that all bucket owners can use, or change its URL.
@@ -168,10 +170,10 @@ def allow(session: Session, name: str, url: str, **options: Any) -> None:
     Its S3 ARN is arn:dynamo:sqs::NAME:webhook. The token and secret are read as in `dynamo webhook
     add`. Omitted options are unchanged.
     """
-    body = _read_webhook(url, **options)
-    response = session.client().ask("PUT", f"/v1/webhooks/{quoted(name)}", body=body)
+    body = _make_webhook_body(url, **options)
+    response = session.client().request("PUT", f"/v1/webhooks/{quote_segment(name)}", body=body)
     message = f"To send a bucket's events to it, run:  dynamo webhook add BUCKET {name}"
-    session.print_or_say(
+    session.report_result(
         response, message if response.json()["only_for"] is None else "The webhook was updated."
     )
 
@@ -184,26 +186,28 @@ def forget(session: Session, name: str, yes: bool) -> None:
     """Delete a registered webhook and its token."""
     client = session.client()
     if all(
-        webhook["name"] != name for webhook in client.ask("GET", "/v1/webhooks").json()["webhooks"]
+        webhook["name"] != name
+        for webhook in client.request("GET", "/v1/webhooks").json()["webhooks"]
     ):
-        raise Failure(f"There is no webhook {printable(name)}.", NOT_THERE)
+        raise Failure(f"There is no webhook {printable(name)}.", EXIT_NOT_FOUND)
     if buckets := sorted(
         {state["bucket"] for state in _read_states(client, "") if state["target"] == name}
     ):
         confirm(
-            f"Event delivery for {printable(names(buckets))} will stop. Delete the webhook?", yes
+            f"Event delivery for {printable(render_names(buckets))} will stop. Delete the webhook?",
+            yes,
         )
-    client.ask("DELETE", f"/v1/webhooks/{quoted(name)}")
+    client.request("DELETE", f"/v1/webhooks/{quote_segment(name)}")
 
 
-def _path_of(bucket: str) -> str:
-    return f"/v1/buckets/{quoted(bucket)}/webhooks"
+def _rules_path(bucket: str) -> str:
+    return f"/v1/buckets/{quote_segment(bucket)}/webhooks"
 
 
 def _read_states(client: NodeClient, bucket: str) -> list[Json]:
-    path = f"/v1/buckets/{quoted(bucket)}/deliveries" if bucket else "/v1/deliveries"
+    path = f"/v1/buckets/{quote_segment(bucket)}/deliveries" if bucket else "/v1/deliveries"
     return [
         delivery
-        for delivery in client.ask("GET", path).json()["deliveries"]
+        for delivery in client.request("GET", path).json()["deliveries"]
         if delivery["kind"] == "webhook"
     ]

@@ -34,11 +34,11 @@ class AllowedWebhook(NamedTuple):
     webhook: Webhook
     bucket_id: bytes = b""
 
-    def is_for(self, bucket: Bucket) -> bool:
+    def is_allowed_for(self, bucket: Bucket) -> bool:
         return self.bucket_id in (b"", bucket.bucket_id)
 
 
-_stored = msgspec.msgpack.Decoder(StoredWebhook)
+_webhook_decoder = msgspec.msgpack.Decoder(StoredWebhook)
 
 
 @attrs.define(eq=False)
@@ -50,13 +50,13 @@ class WebhookRegistry:
     sealing: SealingKeys
 
     _entries: dict[str, bytes] = attrs.field(factory=dict, init=False)
-    _all: dict[str, AllowedWebhook] | None = attrs.field(default=None, init=False)
+    _cache: dict[str, AllowedWebhook] | None = attrs.field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.buckets.table.watch_entries(self._on_entry_changed)
 
     def _on_entry_changed(self, entry: Bucket) -> None:
-        self._all = None  # Another entry may be the key that decrypts a webhook.
+        self._cache = None  # Another entry may be the key that decrypts a webhook.
         if entry.name.startswith(WEBHOOK_PREFIX):
             name = entry.name.removeprefix(WEBHOOK_PREFIX)
             self._entries.pop(name, None)
@@ -65,22 +65,27 @@ class WebhookRegistry:
 
     def all(self) -> Mapping[str, AllowedWebhook]:
         """Return the webhooks by name, without those that this node cannot decrypt."""
-        if self._all is None:
-            webhooks = {name: self._open(name, content) for name, content in self._entries.items()}
-            self._all = {name: webhook for name, webhook in webhooks.items() if webhook is not None}
-            self._all |= {
+        if self._cache is None:
+            webhooks = {
+                name: self._decrypt_webhook(name, content)
+                for name, content in self._entries.items()
+            }
+            self._cache = {
+                name: webhook for name, webhook in webhooks.items() if webhook is not None
+            }
+            self._cache |= {
                 name: AllowedWebhook(webhook) for name, webhook in self.configured.items()
             }
-        return self._all
+        return self._cache
 
     def is_allowed(self, name: str, bucket: Bucket) -> bool:
         """Return True if a webhook exists, and this bucket may use it."""
         webhook = self.all().get(name)
-        return webhook is not None and webhook.is_for(bucket)
+        return webhook is not None and webhook.is_allowed_for(bucket)
 
-    def _open(self, name: str, content: bytes) -> AllowedWebhook | None:
+    def _decrypt_webhook(self, name: str, content: bytes) -> AllowedWebhook | None:
         with suppress(NotReady, msgspec.MsgspecError):
-            stored_webhook = _stored.decode(content)
+            stored_webhook = _webhook_decoder.decode(content)
             if (
                 plaintext := self.sealing.unseal(WEBHOOK_PREFIX + name, stored_webhook.sealed)
             ) is not None:
@@ -90,12 +95,14 @@ class WebhookRegistry:
         return None
 
     async def store(self, name: str, registration: AllowedWebhook) -> None:
-        """Add a webhook, or replace the one with this name. Raises `NotOffered`, `QuorumNotMet`."""
+        """Add a webhook, or replace the one with this name. Raises `UnsupportedFeature`, `QuorumNotMet`."""
         self.buckets.require_version(DEDUPLICATED_RETRIES, "Stored webhooks need release 0.4")
         plaintext = msgspec.json.encode(registration.webhook).decode()
         ciphertext = await self.sealing.seal(WEBHOOK_PREFIX + name, plaintext)
         content = msgspec.msgpack.encode(StoredWebhook(ciphertext, registration.bucket_id))
-        await self.buckets.make(WEBHOOK_PREFIX + name, BucketProperties(entry=content), change=True)
+        await self.buckets.create_or_update(
+            WEBHOOK_PREFIX + name, BucketProperties(entry=content), change=True
+        )
 
     async def remove(self, name: str) -> None:
         """Delete a stored webhook if it exists. Raises `QuorumNotMet`."""

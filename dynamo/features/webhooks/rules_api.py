@@ -20,9 +20,9 @@ from dynamo.features.webhooks.rules.notification import (
     WebhookStart,
 )
 from dynamo.features.webhooks.webhooks_api import WEBHOOK_NAME, bad_webhook
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import Returned, describe
+from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
@@ -81,21 +81,21 @@ class WebhookRulesApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/webhooks", methods=["GET"])
-    @describe("Changes", needs="GetBucketNotification", answers={200: _Rules})
-    async def list_webhook_rules(self, request: Request, bucket: str) -> Answer:
+    @describe("Changes", needs="GetBucketNotification", responses={200: _Rules})
+    async def list_webhook_rules(self, request: Request, bucket: str) -> HttpResponse:
         """List a bucket's notification rules."""
         read_query(request, NO_PARAMETERS)
-        return self._describe(await self.coordinator.find_bucket(decode_bucket(bucket)))
+        return self._describe_rules(await self.coordinator.find_bucket(decode_bucket(bucket)))
 
     @app.route("/v1/buckets/<bucket>/webhooks", methods=["POST"])
     @describe(
         "Changes",
         needs="PutBucketNotification",
         body=_NewRule,
-        answers={200: _Rules},
+        responses={200: _Rules},
         errors=(SettingsFull,),
     )
-    async def add_webhook_rule(self, request: Request, bucket: str) -> Answer:
+    async def add_webhook_rule(self, request: Request, bucket: str) -> HttpResponse:
         """Add a notification rule. A new webhook receives all changes made after the response."""
         params = await read_json(request, _NewRule)
         source = await self.coordinator.find_bucket(decode_bucket(bucket))
@@ -115,22 +115,26 @@ class WebhookRulesApi:
         )
 
         def edit(rules: Sequence[EventRule]) -> list[EventRule]:
-            other_rules = [rule for rule in rules if _route_of(rule) != _route_of(new_rule)]
+            other_rules = [
+                rule for rule in rules if _rule_identity(rule) != _rule_identity(new_rule)
+            ]
             if len(other_rules) >= RULES_MAX:
                 raise bad_webhook(f"A bucket can have at most {RULES_MAX} notification rules.")
             return [*other_rules, new_rule]
 
         position = (await self.feed.read(source.name, None)).next
-        return self._describe(await self._change(request, source, edit, position))
+        return self._describe_rules(await self._update_rules(request, source, edit, position))
 
     @app.route("/v1/buckets/<bucket>/webhooks/<name>", methods=["DELETE"])
     @describe(
         "Changes",
         needs="PutBucketNotification",
         path=WEBHOOK_NAME,
-        answers={204: Returned(text="The bucket's rules for this webhook were removed.")},
+        responses={
+            204: ResponseSpec(description="The bucket's rules for this webhook were removed.")
+        },
     )
-    async def remove_webhook_rules(self, request: Request, bucket: str, name: str) -> Answer:
+    async def remove_webhook_rules(self, request: Request, bucket: str, name: str) -> HttpResponse:
         """Remove a bucket's rules for a webhook, and discard its pending events.
 
         A webhook restricted to this bucket is deleted too.
@@ -139,15 +143,15 @@ class WebhookRulesApi:
         source = await self.coordinator.find_bucket(decode_bucket(bucket))
         name = decode_path(name.encode())
         request.audit_note = AuditNote(target=f"{source.name} to {name}", is_change=True)
-        await self._change(
+        await self._update_rules(
             request, source, lambda rules: [rule for rule in rules if rule.target != name], ""
         )
         webhook = self.registry.all().get(name)
         if webhook is not None and webhook.bucket_id == source.bucket_id:
             await self.registry.remove(name)
-        return Answer(204, [])
+        return HttpResponse(204, [])
 
-    async def _change(
+    async def _update_rules(
         self,
         request: Request,
         bucket: Bucket,
@@ -161,24 +165,24 @@ class WebhookRulesApi:
             return {NOTIFICATION: notification.with_rules(edit(notification.rules), start).encode()}
 
         return await self.coordinator.change_documents(
-            bucket.name, edit_document, client_left=request.has_client_left
+            bucket.name, edit_document, client_left=request.check_client_left
         )
 
-    def _describe(self, bucket: Bucket) -> Answer:
+    def _describe_rules(self, bucket: Bucket) -> HttpResponse:
         webhooks = {
             name: registration
             for name, registration in sorted(self.registry.all().items())
-            if registration.is_for(bucket)
+            if registration.is_allowed_for(bucket)
         }
         addresses = {
             name: parse_url(registration.webhook.url).origin
             for name, registration in webhooks.items()
         }
         rules = [
-            _Rule(rule.target, addresses.get(rule.target), *_route_of(rule)[1:], rule.events)
+            _Rule(rule.target, addresses.get(rule.target), *_rule_identity(rule)[1:], rule.events)
             for rule in Notification.decode(bucket.properties.document(NOTIFICATION)).rules
         ]
-        return json_answer(_Rules(rules, [*webhooks]))
+        return json_response(_Rules(rules, [*webhooks]))
 
 
 def _encode_filter(text: str) -> str:
@@ -186,5 +190,5 @@ def _encode_filter(text: str) -> str:
     return quote(text) if {*check_prefix(text)} & {*"%+*"} else text
 
 
-def _route_of(rule: EventRule) -> tuple[str, str, str]:
+def _rule_identity(rule: EventRule) -> tuple[str, str, str]:
     return rule.target, unquote_plus(rule.prefix), unquote_plus(rule.suffix)

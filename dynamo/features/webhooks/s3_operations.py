@@ -21,8 +21,8 @@ from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import (
     child_text,
     element,
-    parse,
-    xml_answer,
+    parse_xml,
+    xml_response,
 )
 from dynamo.features.webhooks.registry import WebhookRegistry
 from dynamo.features.webhooks.rules.notification import (
@@ -34,9 +34,9 @@ from dynamo.features.webhooks.rules.notification import (
     EventRule,
     Notification,
     WebhookStart,
-    name_upload,
+    describe_upload,
 )
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.names import KEY_BYTES_MAX
 from dynamo.kernel.model.record import Version
@@ -59,7 +59,7 @@ _NEVER_SENT = re.compile(
 
 
 @attrs.frozen
-class Notifications:
+class NotificationOperations:
     """Implements `?notification`, and records which S3 operation created each file."""
 
     webhooks: WebhookRegistry
@@ -72,14 +72,14 @@ class Notifications:
         operations.route("PUT /bucket?notification", "PutBucketNotification")(self.put)
         return operations
 
-    async def get(self, store: S3Store, call: S3Call) -> Answer:
+    async def get(self, store: S3Store, call: S3Call) -> HttpResponse:
         notification = Notification.decode(read_configuration(call, NOTIFICATION))
-        return xml_answer(_ROOT, map(_write_rule, notification.rules))
+        return xml_response(_ROOT, map(_write_rule, notification.rules))
 
-    async def put(self, store: S3Store, call: S3Call) -> Answer:
+    async def put(self, store: S3Store, call: S3Call) -> HttpResponse:
         """Replace a bucket's rules. A new webhook receives all changes made after the response."""
         call.access.require("configure", call.bucket)
-        root = parse(await read_document(store, call, _BYTES_MAX), _ROOT, call)
+        root = parse_xml(await read_document(store, call, _BYTES_MAX), _ROOT, call)
         if len(root) > RULES_MAX:
             raise invalid_argument(f"A bucket can have at most {RULES_MAX} notification rules.")
         rules = [_read_rule(entry, store.new_id()) for entry in root]
@@ -106,14 +106,14 @@ class Notifications:
             return {NOTIFICATION: notification.with_rules(rules, start).encode()}
 
         await change_configuration(store, call, edit)
-        return Answer(200, [])
+        return HttpResponse(200, [])
 
-    def meta_of_origin(self, call: S3Call, replaced: Version | None) -> dict[str, str]:
+    def origin_meta(self, call: S3Call, replaced: Version | None) -> dict[str, str]:
         if not call.known_bucket.properties.document(NOTIFICATION):
             return {}
         # Store the operation in the metadata, since the feed cannot otherwise tell it from a PUT.
         meta = {MADE_BY: "Copy" if call.method == "PUT" else "Post"}
-        return meta if replaced is None else {UPLOADED: name_upload(replaced), **meta}
+        return meta if replaced is None else {UPLOADED: describe_upload(replaced), **meta}
 
 
 def _require_webhooks(rules: list[EventRule], webhook_names: Collection[str]) -> None:
@@ -128,7 +128,7 @@ def _require_webhooks(rules: list[EventRule], webhook_names: Collection[str]) ->
 def _refuse_expiries(rules: list[EventRule]) -> None:
     """Reject expiration-only rules, since sibling buckets report expirations as deletes."""
     for rule in rules:
-        if not any(rule.is_for(event) for event in EVENTS if event not in EXPIRIES.values()):
+        if not any(rule.matches_event(event) for event in EVENTS if event not in EXPIRIES.values()):
             raise invalid_argument(
                 "A bucket with siblings reports files that expire as s3:ObjectRemoved:Delete. "
                 "Use that event."

@@ -17,13 +17,13 @@ from twisted.web.http import stringToDatetime
 
 from dynamo.config.schema import Webhook
 from dynamo.features.deliveries.http_client.client import HttpClients
-from dynamo.features.deliveries.http_client.limits import NoAnswer, TargetResponse
+from dynamo.features.deliveries.http_client.limits import ResponseTimeout, TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.deliveries import Delivery, DeliveryStatus, Kind
 from dynamo.features.feed.rules.changes import Change
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION
 from dynamo.features.webhooks.registry import WebhookRegistry
-from dynamo.features.webhooks.rules.concurrency_limit import ConcurrencyLimit, Ticket
+from dynamo.features.webhooks.rules.concurrency_limit import ConcurrencyLimit, RequestTicket
 from dynamo.features.webhooks.rules.notification import EventRule, Notification
 from dynamo.features.webhooks.rules.problems import webhook_problems
 from dynamo.features.webhooks.rules.s3_events import EventWriter, SentUploads
@@ -48,7 +48,7 @@ class Webhooks:
         self._receivers: dict[str, WebhookClient] = {}
 
     @property
-    def at_once(self) -> Mapping[str, int]:
+    def concurrency_limits(self) -> Mapping[str, int]:
         return {
             name: registration.webhook.requests_at_once
             for name, registration in self.registry.all().items()
@@ -60,7 +60,7 @@ class Webhooks:
             registration = self.registry.all().get(delivery.target)
             if registration is None:
                 yield delivery
-            elif not registration.is_for(bucket):
+            elif not registration.is_allowed_for(bucket):
                 yield replace(delivery, target=f"{delivery.target} (not allowed)")
             else:
                 # The digest restarts the sender when the URL or token changes.
@@ -98,9 +98,9 @@ class WebhookClient:
         self._clock = http.reactor
         self._wall_ms = wall_ms
         self._limit = ConcurrencyLimit(webhook.requests_at_once, webhook.timeout)
-        self._waiting: deque[Deferred[Ticket]] = deque()
-        self._pause: IDelayedCall | None = None
-        self._watch: IDelayedCall | None = None
+        self._waiters: deque[Deferred[RequestTicket]] = deque()
+        self._admission_timer: IDelayedCall | None = None
+        self._stall_timer: IDelayedCall | None = None
         self._headers = {b"Content-Type": b"application/json", b"User-Agent": b"dynamo"}
         if token := webhook.token.encode():
             # A token with a space brings its own scheme, such as `Basic`.
@@ -115,16 +115,18 @@ class WebhookClient:
             headers = {**headers, b"X-Dynamo-Signature": b"sha256=" + signature}
         ticket = await self._wait_for_ticket()
         limit = self._limit
-        if self._watch is None:
-            self._watch = self._clock.callLater(limit.stuck_s, self._close_idle_if_stuck)
+        if self._stall_timer is None:
+            self._stall_timer = self._clock.callLater(limit.stuck_s, self._close_idle_if_stuck)
         try:
-            response = await self.client.request(b"POST", path, headers, body, ahead=limit.most - 1)
+            response = await self.client.request(
+                b"POST", path, headers, body, requests_ahead=limit.maximum - 1
+            )
             if response.status in _OVERLOADED:
-                limit.on_overload(self._clock.seconds(), self._read_pause(response))
+                limit.on_overload(self._clock.seconds(), self._read_retry_after(response))
             else:
                 limit.on_response(ticket, self._clock.seconds())
             return response.status
-        except NoAnswer as error:
+        except ResponseTimeout as error:
             limit.on_timeout(ticket)
             advice = "If the receiver needs longer, raise the webhook's `timeout`."
             raise DeliveryFailed(f"{error} {advice}") from None
@@ -132,19 +134,19 @@ class WebhookClient:
             limit.end(ticket)
             if limit.is_stuck(self._clock.seconds()):
                 self.client.close_idle()
-            if limit.is_idle and self._watch is not None and self._watch.active():
-                self._watch.cancel()
-                self._watch = None
+            if limit.is_idle and self._stall_timer is not None and self._stall_timer.active():
+                self._stall_timer.cancel()
+                self._stall_timer = None
             self._schedule_admission()
 
     def _close_idle_if_stuck(self) -> None:
         """Close idle connections while a request stalls: they may block a single-threaded
         server."""
-        self._watch = self._clock.callLater(self._limit.stuck_s, self._close_idle_if_stuck)
+        self._stall_timer = self._clock.callLater(self._limit.stuck_s, self._close_idle_if_stuck)
         if self._limit.is_stuck(self._clock.seconds()):
             self.client.close_idle()
 
-    def _read_pause(self, response: TargetResponse) -> float:
+    def _read_retry_after(self, response: TargetResponse) -> float:
         """Return the seconds that `Retry-After` asks for (RFC 9110 §10.2.3), or 0."""
         retry_after = response.headers.get(b"retry-after", b"").strip()
         with suppress(ValueError, IndexError, OverflowError):
@@ -155,31 +157,31 @@ class WebhookClient:
             )
         return 0.0
 
-    def _wait_for_ticket(self) -> Deferred[Ticket]:
-        waiter = Deferred[Ticket](self._stop_waiting)
-        self._waiting.append(waiter)
+    def _wait_for_ticket(self) -> Deferred[RequestTicket]:
+        waiter = Deferred[RequestTicket](self._stop_waiting)
+        self._waiters.append(waiter)
         self._admit_waiting()
         return waiter
 
-    def _stop_waiting(self, waiter: Deferred[Ticket]) -> None:
-        self._waiting.remove(waiter)
+    def _stop_waiting(self, waiter: Deferred[RequestTicket]) -> None:
+        self._waiters.remove(waiter)
         self._schedule_admission()
 
     def _admit_waiting(self) -> None:
         now = self._clock.seconds()
-        while self._waiting and self._limit.can_begin(now):
-            self._waiting.popleft().callback(self._limit.begin(now))
+        while self._waiters and self._limit.can_begin(now):
+            self._waiters.popleft().callback(self._limit.begin(now))
         if now < self._limit.not_before:
             self._schedule_admission()
 
     def _schedule_admission(self) -> None:
         """Schedule the admission of waiting requests, so a stopping worker can still cancel
         them."""
-        if self._pause is not None and self._pause.active():
-            self._pause.cancel()
-        if self._waiting:
+        if self._admission_timer is not None and self._admission_timer.active():
+            self._admission_timer.cancel()
+        if self._waiters:
             pause_s = max(0.0, self._limit.not_before - self._clock.seconds())
-            self._pause = self._clock.callLater(pause_s, self._admit_waiting)
+            self._admission_timer = self._clock.callLater(pause_s, self._admit_waiting)
 
 
 class WebhookSender:
@@ -188,18 +190,18 @@ class WebhookSender:
     def __init__(self, receiver: WebhookClient, writer: EventWriter) -> None:
         self.address = receiver.client.url.origin
         self.batch_max = receiver.webhook.records_per_request
-        self.alone_above = inf
+        self.batched_bytes_max = inf
         self._receiver = receiver
         self._writer = writer
 
     def is_wanted(self, change: Change) -> bool:
         return self._writer.is_wanted(change)
 
-    async def check(self) -> None:
+    async def probe_target(self) -> None:
         """Do nothing, because a receiver could mistake a probe for an event."""
 
     async def send(self, changes: Sequence[Change]) -> None:
-        body = self._writer.write(changes)
+        body = self._writer.encode_events(changes)
         if not body:
             return
         status = await self._receiver.post(body)

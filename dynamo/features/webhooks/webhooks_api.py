@@ -11,13 +11,13 @@ from msgspec import UNSET, Meta, UnsetType
 
 from dynamo.config.schema import Webhook
 from dynamo.config.webhooks import NAME
-from dynamo.errors import BadRequest, NoSuchBucket, NotOffered
-from dynamo.features.deliveries.rules.names import name_target
+from dynamo.errors import BadRequest, NoSuchBucket, UnsupportedFeature
+from dynamo.features.deliveries.rules.names import make_target_name
 from dynamo.features.webhooks.registry import AllowedWebhook, WebhookRegistry
 from dynamo.http.certificates import read_authorities
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, Returned, about, describe
+from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.names import check_bucket, decode_path
@@ -29,7 +29,7 @@ from dynamo.text.values import SECONDS
 
 BODY_BYTES_MAX = 32 * 1024
 
-WEBHOOK_NAME: Named = {"name": about(str, "The name of a webhook.")}
+WEBHOOK_NAME: ParameterTypes = {"name": documented(str, "The name of a webhook.")}
 
 
 class _NewWebhook(msgspec.Struct, forbid_unknown_fields=True):
@@ -83,46 +83,53 @@ class WebhooksApi:
     app = ApiRoutes()
 
     @app.route("/v1/webhooks", methods=["GET"])
-    @describe("Changes", answers={200: _Webhooks})
-    def list_webhooks(self, request: Request) -> Answer:
+    @describe("Changes", responses={200: _Webhooks})
+    def list_webhooks(self, request: Request) -> HttpResponse:
         """List the webhooks to which buckets may send their events."""
         read_query(request, NO_PARAMETERS)
         webhooks = sorted(self.registry.all().items())
-        return json_answer(
-            _Webhooks([self._describe(*named_webhook) for named_webhook in webhooks])
+        return json_response(
+            _Webhooks([self._describe_webhook(*named_webhook) for named_webhook in webhooks])
         )
 
     @app.route("/v1/webhooks", methods=["POST"])
     @describe(
-        "Changes", body=_NewWebhook, answers={200: WebhookJson}, errors=(NoSuchBucket, NotOffered)
+        "Changes",
+        body=_NewWebhook,
+        responses={200: WebhookJson},
+        errors=(NoSuchBucket, UnsupportedFeature),
     )
-    async def post_webhook(self, request: Request) -> Answer:
+    async def post_webhook(self, request: Request) -> HttpResponse:
         """Register a webhook with a name derived from `url` and `only_for`."""
         params = await read_json(request, _NewWebhook, BODY_BYTES_MAX)
-        return await self._store(name_target(params.url, params.only_for or ""), params)
+        return await self._store_webhook(
+            make_target_name(params.url, params.only_for or ""), params
+        )
 
     @app.route("/v1/webhooks/<name>", methods=["PUT"])
     @describe(
         "Changes",
         path=WEBHOOK_NAME,
         body=_NewWebhook,
-        answers={200: WebhookJson},
-        errors=(NoSuchBucket, NotOffered),
+        responses={200: WebhookJson},
+        errors=(NoSuchBucket, UnsupportedFeature),
     )
-    async def put_webhook(self, request: Request, name: str) -> Answer:
+    async def put_webhook(self, request: Request, name: str) -> HttpResponse:
         """Register or update a webhook. Pending events go to the new URL."""
         params = await read_json(request, _NewWebhook, BODY_BYTES_MAX)
-        return await self._store(decode_path(name.encode()), params)
+        return await self._store_webhook(decode_path(name.encode()), params)
 
     @app.route("/v1/webhooks/<name>", methods=["DELETE"])
     @describe(
-        "Changes", path=WEBHOOK_NAME, answers={204: Returned(text="The webhook was deleted.")}
+        "Changes",
+        path=WEBHOOK_NAME,
+        responses={204: ResponseSpec(description="The webhook was deleted.")},
     )
-    async def delete_webhook(self, request: Request, name: str) -> Answer:
+    async def delete_webhook(self, request: Request, name: str) -> HttpResponse:
         """Delete a webhook. Events of buckets that still reference it remain pending."""
         read_query(request, NO_PARAMETERS)
         await self.registry.remove(self._check_name(decode_path(name.encode())))
-        return Answer(204, [])
+        return HttpResponse(204, [])
 
     def _check_name(self, name: str) -> str:
         if not NAME.fullmatch(name):
@@ -134,7 +141,7 @@ class WebhooksApi:
             )
         return name
 
-    async def _store(self, name: str, params: _NewWebhook) -> Answer:
+    async def _store_webhook(self, name: str, params: _NewWebhook) -> HttpResponse:
         existing = self.registry.all().get(self._check_name(name))
         bucket_id = existing.bucket_id if existing else b""
         if params.only_for is not None:
@@ -144,9 +151,9 @@ class WebhooksApi:
             _make_webhook(params, existing.webhook if existing else None), bucket_id
         )
         await self.registry.store(name, registration)
-        return json_answer(self._describe(name, registration))
+        return json_response(self._describe_webhook(name, registration))
 
-    def _describe(self, name: str, registration: AllowedWebhook) -> WebhookJson:
+    def _describe_webhook(self, name: str, registration: AllowedWebhook) -> WebhookJson:
         bucket = self.coordinator.buckets.table.live.get(registration.bucket_id)
         only_for = bucket.name if bucket else "" if registration.bucket_id else None
         address = parse_url(registration.webhook.url).origin

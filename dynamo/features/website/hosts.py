@@ -13,7 +13,7 @@ from typing import NamedTuple
 import attrs
 
 from dynamo.features.website.rules import WEBSITE, Website, decode_site
-from dynamo.http.browser_guard import HOSTS_MAX, is_own_host, name_before
+from dynamo.http.browser_guard import HOSTS_MAX, find_subdomain, is_own_host
 from dynamo.http.request_head import RequestHead
 from dynamo.kernel.storage.bucket_table import BucketTable
 
@@ -47,14 +47,14 @@ class SiteHosts:
 
     def find(self, head: RequestHead) -> HostedSite | None:
         """Return the site that a request addresses, or None if it is an S3 request."""
-        name, is_custom = _bucket_of(head.fields.get(b"host", b""), self.names)
+        name, is_custom = _parse_host(head.fields.get(b"host", b""), self.names)
         if not name or (not is_custom and _is_s3_request(head)):
             return None
         bucket = self.buckets.get(name)
         site = decode_site(bucket.properties.document(WEBSITE)) if bucket.exists else None
         return None if site is None else HostedSite(name, site, is_custom)
 
-    def is_visit(self, head: RequestHead) -> bool:
+    def is_custom_domain(self, head: RequestHead) -> bool:
         """Return True if a request is for a website's custom domain."""
         hosted_site = self.find(head)
         return hosted_site is not None and hosted_site.is_custom_domain
@@ -66,9 +66,9 @@ def is_presigned(head: RequestHead) -> bool:
 
 
 @lru_cache(maxsize=HOSTS_MAX)
-def _bucket_of(header: bytes, names: frozenset[str]) -> tuple[str, bool]:
+def _parse_host(header: bytes, names: frozenset[str]) -> tuple[str, bool]:
     """Parse a Host header into (candidate bucket name or "", is_custom_domain)."""
-    if name := name_before(header, names):
+    if name := find_subdomain(header, names):
         return name, False
     host = header.decode("latin-1").strip().lower()
     # A bucket must not take over a name under which clients reach the node itself.

@@ -16,9 +16,9 @@ WEBSITE = "website"
 RULES_MAX = 50
 """Maximum redirect rules per site, as on AWS."""
 
-MOVED = 301
+MOVED_PERMANENTLY = 301
 FOUND = 302
-REDIRECT_STATUSES = (MOVED, FOUND, 303, 307, 308)
+REDIRECT_STATUSES = (MOVED_PERMANENTLY, FOUND, 303, 307, 308)
 
 _URL_RESERVED = "/:?#[]@!$&'()*+,;=%"
 """Reserved URL characters: preserved in configured redirects, but escaped in requested keys."""
@@ -55,7 +55,7 @@ class Website(msgspec.Struct, frozen=True, omit_defaults=True):
     """The target to which all requests are redirected."""
 
 
-class VisitedUrl(msgspec.Struct, frozen=True):
+class RequestUrl(msgspec.Struct, frozen=True):
     """The requested URL. `key` is percent-decoded, but `query` is not."""
 
     scheme: str
@@ -87,23 +87,23 @@ def decode_site(text: str) -> Website | None:
         return None
 
 
-def page_of(site: Website, key: str) -> str:
+def resolve_page_key(site: Website, key: str) -> str:
     """Return the key to serve, appending the index document to a folder path."""
     return key + site.index if not key or key.endswith("/") else key
 
 
-def find_redirect(site: Website, url: VisitedUrl, error: int | None) -> tuple[int, str] | None:
+def find_redirect(site: Website, url: RequestUrl, error: int | None) -> tuple[int, str] | None:
     """Return the status and location of the first matching redirect rule, or None.
 
     `error` is the HTTP status of the failed lookup, or None before the lookup.
     """
     for rule in (RedirectRule(site.moved),) if site.moved else site.rules:
         if rule.error == error and url.key.startswith(rule.prefix or ""):
-            return rule.redirect.status or MOVED, location_of(rule, url)
+            return rule.redirect.status or MOVED_PERMANENTLY, redirect_location(rule, url)
     return None
 
 
-def location_of(rule: RedirectRule, url: VisitedUrl) -> str:
+def redirect_location(rule: RedirectRule, url: RequestUrl) -> str:
     """Build a redirect's Location with the request's query.
 
     Same-host redirects are relative, so that they work behind a proxy.
@@ -123,10 +123,10 @@ def location_of(rule: RedirectRule, url: VisitedUrl) -> str:
     return f"{target.protocol or url.scheme}://{quote_address(target.host or url.host)}{path}"
 
 
-def folder_location(url: VisitedUrl) -> str:
+def folder_location(url: RequestUrl) -> str:
     """Return the Location that adds a trailing slash to the requested path."""
     folder = msgspec.structs.replace(url, key=url.key + "/")
-    return location_of(RedirectRule(Redirect()), folder)
+    return redirect_location(RedirectRule(Redirect()), folder)
 
 
 def quote_address(text: str) -> str:

@@ -12,7 +12,7 @@ from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
-from dynamo.features.s3.xml import child_text, element, parse, xml_answer
+from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.features.website.rules import (
     REDIRECT_STATUSES,
     RULES_MAX,
@@ -24,52 +24,54 @@ from dynamo.features.website.rules import (
     decode_site,
     encode_site,
 )
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 
-_ALL = "RedirectAllRequestsTo"
+_REDIRECT_ALL_TAG = "RedirectAllRequestsTo"
 _HOST = re.compile(r"[0-9A-Za-z\[][!-~]{0,1023}")
 
 operations = Operations()
 
 
 @operations.route("GET /bucket?website", "GetBucketWebsite")
-async def get(store: S3Store, call: S3Call) -> Answer:
+async def get_website(store: S3Store, call: S3Call) -> HttpResponse:
     site = decode_site(read_configuration(call, WEBSITE))
     if site is None:
         raise S3Error(404, "NoSuchWebsiteConfiguration", "The bucket has no website configuration.")
-    return xml_answer(
+    return xml_response(
         "WebsiteConfiguration",
         (
-            _redirect_xml(_ALL, site.moved) if site.moved else "",
-            _group("IndexDocument", Suffix=site.index or None),
-            _group("ErrorDocument", Key=site.error or None),
+            _redirect_xml(_REDIRECT_ALL_TAG, site.moved) if site.moved else "",
+            _optional_element("IndexDocument", Suffix=site.index or None),
+            _optional_element("ErrorDocument", Key=site.error or None),
             element("RoutingRules", None, *map(_rule_xml, site.rules)) if site.rules else "",
         ),
     )
 
 
 @operations.route("PUT /bucket?website", "PutBucketWebsite")
-async def put(store: S3Store, call: S3Call) -> Answer:
+async def put_website(store: S3Store, call: S3Call) -> HttpResponse:
     call.access.require("configure", call.bucket)
-    site = _read_site(parse(await read_document(store, call), "WebsiteConfiguration", call))
+    site = _read_site(parse_xml(await read_document(store, call), "WebsiteConfiguration", call))
     await change_configuration(store, call, {WEBSITE: encode_site(site)})
-    return Answer(200, [])
+    return HttpResponse(200, [])
 
 
 @operations.route("DELETE /bucket?website", "DeleteBucketWebsite")
-async def delete(store: S3Store, call: S3Call) -> Answer:
+async def delete_website(store: S3Store, call: S3Call) -> HttpResponse:
     await change_configuration(store, call, {WEBSITE: ""})
-    return Answer(204, [])
+    return HttpResponse(204, [])
 
 
 def _read_site(root: ElementTree.Element) -> Website:
-    if (redirect_all := root.find(_ALL)) is not None:
+    if (redirect_all := root.find(_REDIRECT_ALL_TAG)) is not None:
         redirect = _read_redirect(redirect_all)
         if len(root) > 1 or not redirect.host:
-            raise invalid_argument(f"{_ALL} needs a HostName, and must be the only element.")
+            raise invalid_argument(
+                f"{_REDIRECT_ALL_TAG} needs a HostName, and must be the only element."
+            )
         return Website(moved=redirect)
-    index_page = _page(root, "IndexDocument", "Suffix")
-    error_page = _page(root, "ErrorDocument", "Key")
+    index_page = _read_page_name(root, "IndexDocument", "Suffix")
+    error_page = _read_page_name(root, "ErrorDocument", "Key")
     check_pages(index_page, error_page)
     routing_rules = root.find("RoutingRules")
     if routing_rules is None:
@@ -79,7 +81,7 @@ def _read_site(root: ElementTree.Element) -> Website:
     return Website(index_page, error_page, tuple(map(_read_rule, routing_rules)))
 
 
-def _page(root: ElementTree.Element, name: str, child_tag: str) -> str:
+def _read_page_name(root: ElementTree.Element, name: str, child_tag: str) -> str:
     page_element = root.find(name)
     if page_element is None:
         return ""
@@ -130,14 +132,14 @@ def _read_status(
 
 
 def _rule_xml(rule: RedirectRule) -> str:
-    condition = _group(
+    condition = _optional_element(
         "Condition", KeyPrefixEquals=rule.prefix, HttpErrorCodeReturnedEquals=rule.error
     )
     return element("RoutingRule", None, condition, _redirect_xml("Redirect", rule.redirect))
 
 
 def _redirect_xml(name: str, redirect: Redirect) -> str:
-    return _group(
+    return _optional_element(
         name,
         HostName=redirect.host or None,
         HttpRedirectCode=redirect.status,
@@ -147,7 +149,7 @@ def _redirect_xml(name: str, redirect: Redirect) -> str:
     )
 
 
-def _group(name: str, **children: object) -> str:
+def _optional_element(name: str, **children: object) -> str:
     """Return an element with the children that are not None, or "" if all are."""
     elements = [element(child, value) for child, value in children.items() if value is not None]
     return element(name, None, *elements) if elements else ""

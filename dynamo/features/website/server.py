@@ -10,28 +10,28 @@ import attrs
 from dynamo.errors import AccessDenied, BadRequest, DynamoError, NoSuchFile
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.permissions import object_permissions
-from dynamo.features.s3.access.cors import apply_cors, preflight
+from dynamo.features.s3.access.cors import apply_cors, handle_preflight
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.encryption import check_customer_key
 from dynamo.features.s3.errors import S3Error, code_of
 from dynamo.features.s3.redirects import REDIRECT_META
-from dynamo.features.s3.store import META, S3Store
+from dynamo.features.s3.store import META_HEADER_PREFIX, S3Store
 from dynamo.features.s3.uploads import DEFAULT_TYPE
 from dynamo.features.website import rules
 from dynamo.features.website.hosts import SiteHosts, is_presigned
-from dynamo.features.website.rules import VisitedUrl, Website
-from dynamo.http.errors import Answer, error_headers
+from dynamo.features.website.rules import RequestUrl, Website
+from dynamo.http.errors import HttpResponse, error_headers
 from dynamo.http.request import AuditNote, Request
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.kernel.model.names import check_key, decode_path
 from dynamo.kernel.model.record import Version
-from dynamo.rest.conditional_requests import OF_READS
+from dynamo.rest.conditional_requests import READ_PRECONDITIONS
 from dynamo.rest.object_response import (
-    Presentation,
+    ResponseOverrides,
     meta_headers,
-    serve_despite_replacement,
     serve_version,
+    serve_with_retries,
 )
 
 _HTML = (b"Content-Type", b"text/html; charset=utf-8")
@@ -45,14 +45,14 @@ Page = tuple[ReadResult, Version]
 
 
 @attrs.frozen
-class Sites:
+class WebsiteServer:
     """Implements the S3 port's `SiteHooks`."""
 
     store: S3Store
     gate: AccessGate | None
     hosts: SiteHosts
 
-    def is_visit(self, request: Request) -> bool:
+    def is_website_request(self, request: Request) -> bool:
         hosted_site = self.hosts.find(request.head)
         return hosted_site is not None and (
             hosted_site.is_custom_domain or not self._is_logged_in(request)
@@ -67,7 +67,7 @@ class Sites:
         except DynamoError:
             return False
 
-    async def serve(self, request: Request) -> Answer | None:
+    async def serve(self, request: Request) -> HttpResponse | None:
         hosted_site = self.hosts.find(request.head)
         assert hosted_site is not None
         bucket, site, _ = hosted_site
@@ -83,41 +83,43 @@ class Sites:
                 await self.gate.identify(request, bucket, "GetObject")
             call = S3Call(request, bucket, key, {}, request.body, bucket)
             if call.method == "OPTIONS":
-                return await preflight(self.store, call)
+                return await handle_preflight(self.store, call)
             await apply_cors(self.store, call, is_open=self.gate is None)
-            return await serve_despite_replacement(partial(self._answer, call, site))
+            return await serve_with_retries(partial(self._serve_site, call, site))
         except DynamoError as error:
             if request.startedWriting:
                 raise
             status, _ = code_of(error)
-            return _plain_page(status, error_headers(error, status))
+            return _default_error_page(status, error_headers(error, status))
 
-    async def _answer(self, call: S3Call, site: Website) -> Answer | None:
+    async def _serve_site(self, call: S3Call, site: Website) -> HttpResponse | None:
         request = call.request
         scheme, _, host = request.source.origin.partition("://")
-        url = VisitedUrl(scheme, host, call.key, request.head.query.decode("latin-1"))
+        url = RequestUrl(scheme, host, call.key, request.head.query.decode("latin-1"))
         if redirect := rules.find_redirect(site, url, None):
             return _redirect(*redirect)
-        key = rules.page_of(site, call.key)
-        page = await self._find(call, key)
+        key = rules.resolve_page_key(site, call.key)
+        page = await self._find_page(call, key)
         if not isinstance(page, int):
             if location := page[1].meta.get(REDIRECT_META):
-                return _redirect(rules.MOVED, rules.quote_address(location))
-            return await self._send(call, page, 200)
-        if key == call.key and not isinstance(await self._find(call, f"{key}/{site.index}"), int):
+                return _redirect(rules.MOVED_PERMANENTLY, rules.quote_address(location))
+            return await self._send_page(call, page, 200)
+        if key == call.key and not isinstance(
+            await self._find_page(call, f"{key}/{site.index}"), int
+        ):
             return _redirect(rules.FOUND, rules.folder_location(url))
         if redirect := rules.find_redirect(site, url, page):
             return _redirect(*redirect)
-        error_page = await self._find(call, site.error) if site.error else page
+        error_page = await self._find_page(call, site.error) if site.error else page
         if isinstance(error_page, int) and site.error.startswith("/"):  # A URL path, not a key.
-            error_page = await self._find(call, site.error.lstrip("/"))
+            error_page = await self._find_page(call, site.error.lstrip("/"))
         if isinstance(error_page, int):
-            return _plain_page(page, [])
-        for name in (b"range", *OF_READS):  # These do not apply to the error document.
+            return _default_error_page(page, [])
+        for name in (b"range", *READ_PRECONDITIONS):  # These do not apply to the error document.
             call.fields.pop(name, None)
-        return await self._send(call, error_page, page)
+        return await self._send_page(call, error_page, page)
 
-    async def _find(self, call: S3Call, key: str) -> Page | int:
+    async def _find_page(self, call: S3Call, key: str) -> Page | int:
         """Return a readable file, or else status 403 or 404. A 404 requires read permission."""
         try:
             read_result, version = await self.store.find(call.bucket, check_key(key), brief=True)
@@ -130,11 +132,11 @@ class Sites:
             return 403
         return read_result, version
 
-    async def _send(self, call: S3Call, page: Page, status: int) -> Answer | None:
+    async def _send_page(self, call: S3Call, page: Page, status: int) -> HttpResponse | None:
         read_result, version = page
-        overrides = Presentation(
+        overrides = ResponseOverrides(
             etag=etag_of(version.etag),
-            stored=meta_headers(version, META),
+            stored_headers=meta_headers(version, META_HEADER_PREFIX),
             is_sandboxed=False,
             status=status,
         )
@@ -145,15 +147,15 @@ class Sites:
         )
 
 
-def _redirect(status: int, location: str) -> Answer:
-    return Answer(status, [(b"Location", location.encode())])
+def _redirect(status: int, location: str) -> HttpResponse:
+    return HttpResponse(status, [(b"Location", location.encode())])
 
 
-def _plain_page(status: int, headers: list[tuple[bytes, bytes]]) -> Answer:
+def _default_error_page(status: int, headers: list[tuple[bytes, bytes]]) -> HttpResponse:
     """Return the default error page, which contains no user input or cluster details."""
     title = f"{status} {HTTPStatus(status).phrase}"
     page = (
         '<!doctype html><html lang="en"><meta name="viewport" content="width=device-width">'
         f"<title>{title}</title><h1>{title}</h1><p>{_EXPLANATIONS.get(status, '')}</p></html>\n"
     )
-    return Answer(status, [_HTML, *headers], page.encode())
+    return HttpResponse(status, [_HTML, *headers], page.encode())

@@ -11,29 +11,31 @@ import msgspec
 
 from dynamo.errors import BadRequest, DynamoError, NoSuchFile, Overloaded
 from dynamo.features.access.permissions import access_of
-from dynamo.features.zips.service import Zipper, folder_name
+from dynamo.features.zips.service import ZipStreamer, folder_name
 from dynamo.http.chunked_response import ChunkedResponse
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, Returned, about, describe
+from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.names import check_key, check_prefix, decode_bucket, encode_segment
 from dynamo.log import make_logger
 from dynamo.rest.object_response import Binary
 from dynamo.rest.parameters import read_pairs, read_query
-from dynamo.rest.write_headers import read_small
+from dynamo.rest.write_headers import read_small_body
 
 ZIPS_MAX = 32
 """Maximum concurrent zip downloads per process. Each uses a few megabytes of memory."""
 
 NAMES_MAX = 1000
 FORM_BYTES_MAX = 1024 * 1024
-LINK_S = 300
+LINK_TTL_S = 300
 
 _Names = Annotated[list[str], msgspec.Meta(min_length=1, max_length=NAMES_MAX)]
-_FOLDER: Named = {"prefix": about(str, "The folder, such as `2026/`. By default the whole bucket.")}
-_ZIP = Returned({"application/zip": Binary}, "The zip file, with chunked transfer encoding.")
+_FOLDER: ParameterTypes = {
+    "prefix": documented(str, "The folder, such as `2026/`. By default the whole bucket.")
+}
+_ZIP = ResponseSpec({"application/zip": Binary}, "The zip file, with chunked transfer encoding.")
 
 log = make_logger()
 
@@ -54,19 +56,19 @@ class _ZipLink(msgspec.Struct):
 @attrs.define(eq=False)
 class ZipsApi:
     coordinator: Coordinator
-    _running: int = 0
+    _active_downloads: int = 0
 
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/zip", methods=["GET"])
-    @describe("Files", needs="list", query=_FOLDER, answers={200: _ZIP}, errors=(NoSuchFile,))
+    @describe("Files", needs="list", query=_FOLDER, responses={200: _ZIP}, errors=(NoSuchFile,))
     async def zip_folder(self, request: Request, bucket: str) -> None:
         """Download a folder as a zip file.
 
         Omitted and renamed files are listed in the archive's `NOTES.txt`. If an error occurs during
         the download, the connection is aborted.
         """
-        await self._send(request, decode_bucket(bucket), _read_prefix(request), None)
+        await self._send_zip(request, decode_bucket(bucket), _read_prefix(request), None)
 
     @app.route("/v1/buckets/<bucket>/zip", methods=["POST"])
     @describe(
@@ -74,40 +76,40 @@ class ZipsApi:
         needs="list",
         query=_FOLDER,
         body={"application/x-www-form-urlencoded": _ZipChoice},
-        answers={200: _ZIP},
+        responses={200: _ZIP},
         errors=(NoSuchFile,),
     )
     async def zip_files(self, request: Request, bucket: str) -> None:
         """Download selected files and subfolders as a zip file."""
         prefix = _read_prefix(request)
-        names = _read_names(await read_small(request, FORM_BYTES_MAX), prefix)
-        await self._send(request, decode_bucket(bucket), prefix, names)
+        names = _read_names(await read_small_body(request, FORM_BYTES_MAX), prefix)
+        await self._send_zip(request, decode_bucket(bucket), prefix, names)
 
     @app.route("/v1/buckets/<bucket>/zip/link", methods=["GET"])
-    @describe("Files", needs="list", query=_FOLDER, answers={200: _ZipLink})
-    async def get_zip_link(self, request: Request, bucket: str) -> Answer:
+    @describe("Files", needs="list", query=_FOLDER, responses={200: _ZipLink})
+    async def get_zip_link(self, request: Request, bucket: str) -> HttpResponse:
         """Get a presigned URL for downloading a zip file with POST."""
         name = decode_bucket(bucket)
         access = access_of(request)
         await self.coordinator.find_bucket(name)
         path = f"/v1/buckets/{encode_segment(name)}/zip"
         params = [(b"prefix", _read_prefix(request).encode())]
-        query = access.presign(b"POST", path.encode(), params, LINK_S)[0].decode()
-        return json_answer(_ZipLink(f"{path}?{query}"), headers=[(b"Cache-Control", b"no-store")])
+        query = access.presign(b"POST", path.encode(), params, LINK_TTL_S)[0].decode()
+        return json_response(_ZipLink(f"{path}?{query}"), headers=[(b"Cache-Control", b"no-store")])
 
-    async def _send(
+    async def _send_zip(
         self, request: Request, bucket: str, prefix: str, names: Sequence[str] | None
     ) -> None:
         await self.coordinator.find_bucket(bucket)
         access_of(request).require("list", bucket, prefix)
-        response = ChunkedResponse(request, _headers_for(f"{folder_name(bucket, prefix)}.zip"))
+        response = ChunkedResponse(request, _download_headers(f"{folder_name(bucket, prefix)}.zip"))
         if request.method == b"HEAD":
             await response.end()
             return
-        if self._running >= ZIPS_MAX:
+        if self._active_downloads >= ZIPS_MAX:
             raise Overloaded("pool of zip downloads")
-        streamer = Zipper(self.coordinator, response, bucket, prefix)
-        self._running += 1
+        streamer = ZipStreamer(self.coordinator, response, bucket, prefix)
+        self._active_downloads += 1
         try:
             await streamer.send(names)
         except DynamoError as error:
@@ -119,7 +121,7 @@ class ZipsApi:
                 )
             raise
         finally:
-            self._running -= 1
+            self._active_downloads -= 1
 
 
 def _read_prefix(request: Request) -> str:
@@ -146,7 +148,7 @@ def _read_names(form: bytes, prefix: str) -> list[str] | None:
     return names
 
 
-def _headers_for(name: str) -> list[tuple[bytes, bytes]]:
+def _download_headers(name: str) -> list[tuple[bytes, bytes]]:
     return [
         (b"Content-Type", b"application/zip"),
         (b"Content-Disposition", b"attachment; filename*=UTF-8''" + quote(name, safe="").encode()),

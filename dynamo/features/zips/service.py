@@ -23,25 +23,25 @@ from dynamo.kernel.coordinator.requests import ReadResult, RequestOptions
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import READ_ATTEMPTS_MAX
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
-NOTES = "NOTES.txt"
+NOTES_NAME = "NOTES.txt"
 """The archive entry that lists skipped and renamed files."""
 
-PAGE = 1000
+PAGE_SIZE = 1000
 CONCURRENCY = 16
 """Concurrent record reads. Each record may hold a small file inline."""
 
-_BRIEF = RequestOptions(brief=True)
+_BRIEF_READ = RequestOptions(brief=True)
 
 
 def folder_name(bucket: str, prefix: str) -> str:
     """Return the name of the archive's top-level directory."""
     name = [bucket, *prefix.split("/")][-2]
-    return safe_name(name, "folder" if name.casefold() == NOTES.casefold() else "")
+    return safe_name(name, "folder" if name.casefold() == NOTES_NAME.casefold() else "")
 
 
-class Zipper:
+class ZipStreamer:
     """Sends one zip file, with files of `bucket` whose keys begin with `prefix`."""
 
     def __init__(
@@ -56,7 +56,7 @@ class Zipper:
         self._paths = ZipPaths()
         self._directory = SpooledBytes(response.request.site.spool)
         self._notes = SpooledBytes(response.request.site.spool)
-        self._entries = 0
+        self._entry_count = 0
         self.key = prefix
         """The key of the file that is being sent."""
 
@@ -66,21 +66,21 @@ class Zipper:
             if names is None:
                 await self._add_folder(self._prefix)
             else:
-                await self._add_named(names)
-            if not self._entries and not self._notes.size:
+                await self._add_selection(names)
+            if not self._entry_count and not self._notes.size:
                 raise NoSuchFile(self._bucket, f"{self._prefix}…")
             await self._add_notes()
             directory_offset = self._response.size
-            await self._directory.pass_to(self._response.write)
+            await self._directory.write_to(self._response.write)
             await self._response.write(
-                end_of_directory(self._entries, directory_offset, self._directory.size)
+                end_of_directory(self._entry_count, directory_offset, self._directory.size)
             )
             await self._response.end()
         finally:
             self._directory.free()
             self._notes.free()
 
-    async def _add_named(self, names: Sequence[str]) -> None:
+    async def _add_selection(self, names: Sequence[str]) -> None:
         folder = None
         keys = list[str]()
         for name in sorted(set(names)):
@@ -104,7 +104,7 @@ class Zipper:
                 prefix=prefix,
                 delimiter="",
                 start_after=start_after,
-                limit=PAGE,
+                limit=PAGE_SIZE,
                 options=RequestOptions(),
             )
             keys = [entry.key for entry in page.objects]
@@ -116,13 +116,13 @@ class Zipper:
         for start in range(0, len(keys), CONCURRENCY):
             # Local reads can complete synchronously, so yield to the reactor.
             await deferLater(self._coordinator.clock, 0)
-            for read_result in await all_results(
-                map(self._read, keys[start : start + CONCURRENCY])
+            for read_result in await gather_results(
+                map(self._read_file, keys[start : start + CONCURRENCY])
             ):
                 await self._add_file(read_result)
 
-    async def _read(self, key: str) -> ReadResult:
-        return await self._coordinator.get(self._bucket, key, options=_BRIEF)
+    async def _read_file(self, key: str) -> ReadResult:
+        return await self._coordinator.get(self._bucket, key, options=_BRIEF_READ)
 
     async def _add_file(self, read_result: ReadResult) -> None:
         """Add a file to the archive, rereading it if it was overwritten since the lookup."""
@@ -134,33 +134,37 @@ class Zipper:
             except MissingChunks:
                 if self._response.size > start_offset:
                     raise
-            read_result = await self._read(read_result.key)
+            read_result = await self._read_file(read_result.key)
         return await self._add_versions(read_result)
 
     async def _add_versions(self, read_result: ReadResult) -> None:
         self._access.confirm()
         # A deleted bucket has no policy.
-        self._coordinator.buckets.require_kept(read_result.bucket)
+        self._coordinator.buckets.require_not_deleted(read_result.bucket)
         key = read_result.key
         versions = read_result.record.siblings()
         name = key[self._prefix.rfind("/") + 1 :]
         if not versions:
-            await self._note(f"Left out, because it does not exist any more: {name!r}")
+            await self._append_note(f"Left out, because it does not exist any more: {name!r}")
         for version in versions:
             if not self._access.is_allowed(
                 "GetObject", self._bucket, key, object_permissions(version)
             ):
-                await self._note(f"Left out, because you may not read it: {name!r}")
+                await self._append_note(f"Left out, because you may not read it: {name!r}")
             elif key_kind(version) == "customer":
-                await self._note(f"Left out, because it needs a customer key (SSE-C): {name!r}")
+                await self._append_note(
+                    f"Left out, because it needs a customer key (SSE-C): {name!r}"
+                )
             else:
                 sibling = "" if version is versions[0] else version.id
                 path = self._paths.path_of(name, is_empty=not version.size, sibling=sibling)
                 await self._add_content(read_result, version, path)
                 if sibling:
-                    await self._note(f"A sibling of {name!r} is in {path!r}")
+                    await self._append_note(f"A sibling of {name!r} is in {path!r}")
                 elif path != name:
-                    await self._note(f"Renamed, so that it can be unpacked: {name!r} is {path!r}")
+                    await self._append_note(
+                        f"Renamed, so that it can be unpacked: {name!r} is {path!r}"
+                    )
 
     async def _add_content(self, read_result: ReadResult, version: Version, path: str) -> None:
         modified_s = wall_ms_of(version.stamp) // 1000
@@ -174,7 +178,7 @@ class Zipper:
                 async for piece in pieces:
                     await response.write(header + entry.pack(piece))
                     header = b""
-        if entry.read != version.size:
+        if entry.content_bytes != version.size:
             raise QuorumNotMet("read", 0, 1, "the data read does not match the file's size")
         await response.write(header)
         await self._end_entry(entry)
@@ -184,15 +188,15 @@ class Zipper:
             return
         now_s = self._coordinator.wall_ms() // 1000
         response = self._response
-        entry = ZipEntry(NOTES, self._notes.size, now_s, response.size)
+        entry = ZipEntry(NOTES_NAME, self._notes.size, now_s, response.size)
         await response.write(entry.header())
-        await self._notes.pass_to(lambda piece: response.write(entry.pack(piece)))
+        await self._notes.write_to(lambda piece: response.write(entry.pack(piece)))
         await self._end_entry(entry)
 
     async def _end_entry(self, entry: ZipEntry) -> None:
         await self._response.write(entry.trailer())
         await self._directory.add(entry.directory_record())
-        self._entries += 1
+        self._entry_count += 1
 
-    async def _note(self, line: str) -> None:
+    async def _append_note(self, line: str) -> None:
         await self._notes.add(f"{line}\n".encode())

@@ -25,7 +25,7 @@ from dynamo.kernel.repair.anti_entropy import AntiEntropy
 from dynamo.kernel.repair.bucket_cleanup import BucketCleanup
 from dynamo.kernel.repair.bucket_expiry import BucketExpiry
 from dynamo.kernel.repair.chunk_sweep import ChunkSweep
-from dynamo.kernel.repair.compaction import Packing
+from dynamo.kernel.repair.compaction import Compaction
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.repair.hinted_handoff import HintedHandoff
 from dynamo.kernel.repair.index_maintenance import IndexMaintenance
@@ -60,7 +60,7 @@ class BackgroundTasks:
         self._clock = env.reactor
         self._storage = storage
         self._cluster = cluster
-        self._of_features: list[Task] = []
+        self._feature_tasks: list[Task] = []
         self._tombstone_keepers: list[TombstoneKeeper] = []
         self._moved_state: list[MovedState] = []
         self.admission = replica.admission
@@ -69,7 +69,7 @@ class BackgroundTasks:
         records = storage.records
         node_state = storage.node_state
         clock = env.reactor
-        report_event = env.journal.tell
+        report_event = env.journal.publish
         rng = env.fork_rng()
         repair = settings.repair
         context = RepairContext(view, records, replica.tree_responder)
@@ -83,7 +83,7 @@ class BackgroundTasks:
         )
         new_owners = replica.read_dependencies.new_owners
         self.anti_entropy = AntiEntropy(
-            context, repair.interval, poll_s, clock, rng, new_owners, self._sources()
+            context, repair.interval, poll_s, clock, rng, new_owners, self._make_state_sources()
         )
         self.index_maintenance = IndexMaintenance(records, poll_s)
         expiry = BucketExpiry(bucket_changes, records, storage.disk.health)
@@ -95,10 +95,12 @@ class BackgroundTasks:
         replica.local.handlers[TombstoneCandidates] = self.tombstone_collector.offer_candidates
 
         # Disk recovery and rebalancing.
-        recovery_puller = PartitionPuller(context, cluster.refilling, clock, self._sources())
+        recovery_puller = PartitionPuller(
+            context, cluster.refilling, clock, self._make_state_sources()
+        )
         self.disk_recovery = DiskRecovery(recovery_puller, node_state, poll_s)
         transfer_puller = PartitionPuller(
-            context, RecoveryProgress(view.name), clock, self._sources(), True
+            context, RecoveryProgress(view.name), clock, self._make_state_sources(), True
         )
         self.transfer = OwnershipTransfer(
             transfer_puller,
@@ -120,7 +122,7 @@ class BackgroundTasks:
         moved_state: Iterable[MovedState] = (),
     ) -> None:
         """Register the background tasks and hooks of a feature. Call before `start`."""
-        self._of_features += tasks
+        self._feature_tasks += tasks
         self._tombstone_keepers += tombstone_keepers
         self._moved_state += moved_state
 
@@ -130,7 +132,7 @@ class BackgroundTasks:
             self.hinted_handoff,
             self.index_maintenance,
             self.sweep,
-            Packing(self._storage.records),
+            Compaction(self._storage.records),
             IndexRetention(self._storage.records),
             self.anti_entropy,
             self.disk_recovery,
@@ -138,7 +140,7 @@ class BackgroundTasks:
             self.bucket_cleanup,
             self.tombstone_collector,
             self.cleanup,
-            *self._of_features,
+            *self._feature_tasks,
             self.corruption_repair,
             self.scrub,
             self.inventory,
@@ -156,19 +158,19 @@ class BackgroundTasks:
         Queues to unhealthy members do not count, because they are long for another reason.
         """
         view = self._cluster.view
-        queues = self._cluster.client.filled
+        queues = self._cluster.client.nonempty_queues
         return self._storage.committer.is_overflowing or any(
             queue.is_overflowing and view.is_healthy(queue.peer) for queue in queues
         )
 
-    def moving(self) -> TransferReport:
+    def transfer_report(self) -> TransferReport:
         """Return this node's progress in receiving or handing over data in a ring change."""
         transfer = self.transfer
         now = self._clock.seconds()
         progress = transfer.copy_progress(now)
         reasons = [
             reason
-            for reason in (self.disk_recovery.why_waiting(), transfer.why_waiting())
+            for reason in (self.disk_recovery.wait_reason(), transfer.wait_reason())
             if reason
         ]
         if self._cluster.view.layout.stage == "coming" and (paused_tasks := self.runner.paused):
@@ -192,7 +194,7 @@ class BackgroundTasks:
         clock = self._clock
         view = self._cluster.view
         repair_task = CorruptionRepair(
-            view, records, clock, defaults, env.metrics, env.journal.tell
+            view, records, clock, defaults, env.metrics, env.journal.publish
         )
         rate = settings.repair.scrub_bytes_per_second
         interval = settings.repair.scrub_interval
@@ -201,5 +203,5 @@ class BackgroundTasks:
         schedule = ScrubSchedule(clock, env.wall_clock, interval, rate)
         self.scrub = Scrubber(records, repair_task, clock, env.metrics, schedule)
 
-    def _sources(self) -> StateSources:
+    def _make_state_sources(self) -> StateSources:
         return StateSources(self._cluster.view, self._moved_state)

@@ -108,8 +108,8 @@ class ClusterParts:
             buckets=storage.buckets,
             records=storage.records,
             refilling=self.refilling,
-            sightings=storage.records.seen.sightings,
-            directory=storage.node_state.number or env.rng.randrange(1, IDENTITY_MAX),
+            sightings=storage.records.watermarks.sightings,
+            directory=storage.node_state.directory_id or env.rng.randrange(1, IDENTITY_MAX),
             boot=env.rng.randbytes(8).hex(),
             clock=env.reactor,
             wall_clock=env.wall_clock,
@@ -122,7 +122,7 @@ class ClusterParts:
                 protocol_range,
                 protocol_store,
                 storage.layout_store,
-                storage.buckets.retaining,
+                storage.buckets.retaining_names,
             ),
         )
 
@@ -137,7 +137,7 @@ class ClusterParts:
             self.identity.member(),
             cluster.name,
             env.fork_rng(),
-            remembered=storage.node_state.remembered,
+            remembered=storage.node_state.saved_members,
             addresses=storage.node_state.addresses,
             secret=not cluster.accepts_open,
             reclaims_name=storage.reclaims_name,

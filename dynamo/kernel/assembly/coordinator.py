@@ -54,9 +54,9 @@ def build_coordinator(
     writer = WriteCoordinator(
         replication=replication,
         reserver=replica.reserver,
-        doubtful_buckets=storage.buckets.doubtful,
-        has_feed_consumers=partial(_is_listened, extensions, storage, cluster),
-        older=cluster.older,
+        maybe_deleted_buckets=storage.buckets.in_doubt_ids,
+        has_feed_consumers=partial(_has_feed_consumers, extensions, storage, cluster),
+        older_members=cluster.older,
     )
     buckets = BucketCoordinator(
         view=view,
@@ -73,8 +73,8 @@ def build_coordinator(
         ),
         rng=rng,
         grace_s=limits.deleted_bucket_grace,
-        tell=env.journal.tell,
-        older=cluster.older,
+        notify=env.journal.publish,
+        older_members=cluster.older,
         stamps=stamps,
     )
     issuer = DotIssuer(replication, replica.reserver)
@@ -93,7 +93,7 @@ def build_coordinator(
     return Coordinator(replicas, bodies, tokens, extensions.coordinator(replicas))
 
 
-def _is_listened(
+def _has_feed_consumers(
     extensions: ExtensionPoints, storage: StorageParts, cluster: ClusterParts, bucket_id: bytes
 ) -> bool:
     bucket = storage.buckets.by_id.get(bucket_id)

@@ -17,7 +17,7 @@ from dynamo.runtime.folder import Folder, MemoryFolder
 from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.process_limits import OPEN_FILES
-from dynamo.runtime.worker_threads import Run, run_here
+from dynamo.runtime.worker_threads import Executor, run_inline
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -38,7 +38,7 @@ class Environment:
     disks: HostDisks = attrs.field(factory=HostDisks)
     """The host's data disks. If there are none, its members share partitions equally."""
 
-    in_thread: Run = run_here
+    in_thread: Executor = run_inline
     """Run a computation that takes seconds, if possible in another thread."""
 
     open_files: int = OPEN_FILES

@@ -8,7 +8,7 @@ from contextlib import suppress
 from twisted.internet.defer import maybeDeferred
 
 from dynamo.errors import DynamoError, StorageFault
-from dynamo.http.listening import within
+from dynamo.http.listening import wait_at_most
 from dynamo.kernel.assembly.background import BackgroundTasks
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.coordinator import build_coordinator
@@ -45,7 +45,7 @@ class Kernel:
         self.env = env
         self.extensions = extensions
         common_args = settings, env, extensions
-        self.storage = storage = StorageParts(settings, env, self._observe)
+        self.storage = storage = StorageParts(settings, env, self._observe_timestamp)
         self.cluster = cluster = make_cluster(*common_args, storage, self._reconnect_peers)
         self.replica = replica = ReplicaParts(settings, env, storage, cluster)
         self.limits = SharedLimits(
@@ -54,7 +54,7 @@ class Kernel:
             extensions,
             cluster.memory,
             replica.admission,
-            cluster.view.patience_s,
+            cluster.view.silence_grace_s,
         )
         self.coordinator = build_coordinator(
             *common_args, storage, cluster, replica, self.limits.clients
@@ -93,7 +93,9 @@ class Kernel:
         """Do the disk write that reserving dots requires now, so a later stall cannot block it."""
         if len(self.cluster.view.ring.hosts) > 1:
             # The self-check reports a disk that cannot be written.
-            self.replica.reserver.ready().addErrback(lambda failure: failure.trap(DynamoError))
+            self.replica.reserver.persist_marker().addErrback(
+                lambda failure: failure.trap(DynamoError)
+            )
 
     def join(self) -> None:
         """Open the gossip port and contact the other members."""
@@ -114,7 +116,7 @@ class Kernel:
         announcement = cluster.view.announce_stop()
         if last_requests is not None:
             await last_requests
-        await within(announcement, ANNOUNCE_STOP_S, self.env.reactor)
+        await wait_at_most(announcement, ANNOUNCE_STOP_S, self.env.reactor)
         await self.peer_port.close()
         self.background.runner.stop()
         self._outdated_recovery.stop()
@@ -140,12 +142,12 @@ class Kernel:
 
     # Callbacks from lower layers to layers that are built later.
 
-    def _observe(self, stamp: int) -> None:
+    def _observe_timestamp(self, stamp: int) -> None:
         hybrid = self.storage.hybrid
         if stamp > hybrid.last:
             hybrid.observe(self.cluster.agreed_clock.wall_ms(), stamp)
 
     def _reconnect_peers(self) -> None:
         """Reopen all peer connections, so that they authenticate against the current CAs."""
-        self.cluster.peer_agent.start_over()
+        self.cluster.peer_agent.reset()
         self.peer_port.site.close_connections()

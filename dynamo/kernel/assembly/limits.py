@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from dynamo.http.admission_queue import AdmissionQueue
-from dynamo.http.browser_guard import Guard, only_members
+from dynamo.http.browser_guard import Guard, guard_peer_port
 from dynamo.http.connections import Connections
-from dynamo.http.errors import answer_error
+from dynamo.http.errors import error_response
 from dynamo.http.gate import Gate
 from dynamo.http.ignored_options import IgnoredOptions
 from dynamo.http.request import Request
@@ -26,7 +26,7 @@ from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.settings import LimitsConfig
 from dynamo.runtime.process_limits import return_free_memory
 
-FILES_KEPT_MAX = 4096
+RESERVED_FILES_MAX = 4096
 """Maximum number of file descriptors withheld from clients: half for peers, half for storage."""
 
 BODY_SLACK = 1024 * 1024
@@ -53,22 +53,22 @@ class SharedLimits:
     ) -> None:
         self._limits = limits
         self._env = env
-        self._seams = extensions
+        self._extensions = extensions
         self._admission = admission
         reactor = env.reactor
         open_files = env.open_files
-        reserved_files = min(FILES_KEPT_MAX, open_files // 2)
+        reserved_files = min(RESERVED_FILES_MAX, open_files // 2)
         self.clients = memory.clients
         self.peers = memory.peers
         self._transfers = memory.transfers
         if env.spool is not None:
-            self.clients.after_pauses = return_free_memory
+            self.clients.after_stalls = return_free_memory
         self.running: set[Request] = set()
         """Client requests whose handlers have not finished."""
         self._queue = AdmissionQueue(
             reactor, self.running, limits.request_timeout, congestion_s, env.pauses.since_pause
         )
-        self._ignored = IgnoredOptions(reactor)
+        self._ignored_options = IgnoredOptions(reactor)
         self._connections = {
             "api": Connections(reactor, min(limits.connections, open_files - reserved_files)),
             "cluster": Connections(reactor, reserved_files // 2),
@@ -79,7 +79,7 @@ class SharedLimits:
         apps: Iterable[ApiRoutes],
         guard: Guard,
         gate: Gate | None = None,
-        describe_error: ErrorFormat = answer_error,
+        describe_error: ErrorFormat = error_response,
     ) -> Site:
         """Build the HTTP server of a client port. All client ports share the same budgets."""
         return self._serve(
@@ -91,17 +91,17 @@ class SharedLimits:
             body_limit=self._limits.max_object_bytes + BODY_SLACK,
             budget=self.clients,
             connections=self._connections["api"],
-            audit=self._seams.audit,
+            audit=self._extensions.audit,
             running=self.running,
             spool=self._env.spool,
-            ignored=self._ignored,
+            ignored=self._ignored_options,
         )
 
     def serve_peers(self, app: ApiRoutes) -> Site:
         """Build the HTTP server for inter-node requests."""
         return self._serve(
             [app],
-            guard=only_members,
+            guard=guard_peer_port,
             body_limit=PEER_BODY_MAX,
             budget=self.peers,
             connections=self._connections["cluster"],
@@ -116,8 +116,8 @@ class SharedLimits:
             pauses=self._env.pauses,
             silence=self._limits.silence_timeout,
             idle=self._limits.idle_timeout,
-            observe=self._env.metrics.request_answered,
-            foreground=self._admission.request_waited,
+            observe=self._env.metrics.record_response,
+            foreground=self._admission.record_latency,
             **port_options,
         )
 
@@ -137,17 +137,17 @@ class SharedLimits:
             (port,): sum(connection.is_busy for connection in pool.open) for port, pool in ports
         }
         yield Gauge("requests_in_progress", busy_counts, ("port",))
-        closed_counts = {(port, "idle"): pool.closed_idle for port, pool in ports}
-        closed_counts.update({(port, "stalled"): pool.broken_off for port, pool in ports})
+        closed_counts = {(port, "idle"): pool.idle_closed_count for port, pool in ports}
+        closed_counts.update({(port, "stalled"): pool.evicted_count for port, pool in ports})
         yield Gauge("connections_closed", closed_counts, ("port", "reason"), counter=True)
         refused_counts = {(port, "connections"): pool.rejected_count for port, pool in ports}
         refused_counts.update(
             {(port, "memory"): budget.refused for port, budget in budgets.items()}
         )
-        refused_counts["api", "overload"] = self._queue.refused
+        refused_counts["api", "overload"] = self._queue.refused_count
         yield Gauge("requests_refused", refused_counts, ("port", "reason"), counter=True)
         yield Gauge("admission_queue_length", {(): len(self._queue.waiting)})
         yield Gauge("admission_queue_wait_seconds", {(): self._queue.wait_s})
         yield Gauge("admission_limit", {(): self._queue.limit})
-        ignored_counts = {(kind,): count for kind, count in self._ignored.counts.items()}
+        ignored_counts = {(kind,): count for kind, count in self._ignored_options.counts.items()}
         yield Gauge("ignored_options", ignored_counts, ("kind",), counter=True)

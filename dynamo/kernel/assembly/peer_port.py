@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.defer import maybeDeferred
 
 from dynamo.http.listening import BACKLOG, finish_site, listen_exclusively
-from dynamo.http.optional_tls import OptionalTls
+from dynamo.http.optional_tls import OptionalTlsFactory
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.extension_points import ExtensionPoints
@@ -46,7 +46,9 @@ class PeerPort:
         tls = self._cluster.tls
         factory: Any = site
         if tls is not None:
-            factory = OptionalTls(site, tls, self._reactor, self._takes_plain, site.connections)
+            factory = OptionalTlsFactory(
+                site, tls, self._reactor, self._accepts_plaintext, site.connections
+            )
         self._port = listen_exclusively(
             self._reactor, self._settings.listen.cluster, factory, BACKLOG
         )
@@ -56,7 +58,7 @@ class PeerPort:
         await maybeDeferred(self._port.stopListening)
         await finish_site(self.site, PEER_GRACE_S, self._reactor)
 
-    def _takes_plain(self) -> bool:
+    def _accepts_plaintext(self) -> bool:
         """Return True if members may still talk to this node without TLS."""
         members = (peer.member for peer in self._cluster.view.peers.by_name.values())
         return accepts_plaintext(self._settings.cluster, members)

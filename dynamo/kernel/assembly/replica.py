@@ -8,7 +8,7 @@ from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.replica.chunk_leases import ChunkLeases
 from dynamo.kernel.replica.local import LocalReplica
-from dynamo.kernel.replica.new_owners import NewOwners
+from dynamo.kernel.replica.new_owners import NewOwnerTracker
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.tombstone_responder import TombstoneResponder
 from dynamo.kernel.replica.tree_responder import TreeResponder
@@ -31,7 +31,7 @@ class ReplicaParts:
         self.admission = AdmissionControl(settings.limits.background_latency, leases)
         """Throttles background work when client latency rises."""
         exchanges = ExchangeHistory()
-        new_owners = NewOwners(view, buckets, storage.merkle_index, exchanges)
+        new_owners = NewOwnerTracker(view, buckets, storage.merkle_index, exchanges)
         self.read_dependencies = ReadDependencies(
             view, storage.merkle_index, storage.node_state, cluster.refilling, new_owners
         )

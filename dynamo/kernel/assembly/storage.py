@@ -12,7 +12,7 @@ from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.storage.directory.decisions import RECLAIM_NAME, Decisions
+from dynamo.kernel.storage.directory.decisions import RECLAIM_NAME, DecisionMarkers
 from dynamo.kernel.storage.directory.identity import check_directory, describe_replacement
 from dynamo.kernel.storage.disk.chunk_files import HAS_ZSTD
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
@@ -27,7 +27,7 @@ from dynamo.log import make_logger
 
 log = make_logger()
 
-COMMIT_S = 60.0
+COMMIT_STALL_S = 60.0
 """If a commit stalls this long, new writes are rejected to bound memory. Shorter stalls, such as a
 disk snapshot, only delay the clients of a single node."""
 
@@ -50,7 +50,7 @@ class StorageParts:
             on_commit=env.metrics.commit_ended,
             call_soon=partial(env.reactor.callLater, 0),
             call_later=env.reactor.callLater,
-            is_hanging=partial(disk.health.is_silent, "store", COMMIT_S),
+            is_hanging=partial(disk.health.is_stalled, "store", COMMIT_STALL_S),
         )
         self.hybrid = HybridClock()
         self.node_state = NodeState(self.engine, self.committer)
@@ -76,13 +76,13 @@ class StorageParts:
             preloader=disk.preloader,
             buckets=self.buckets,
             merkle_index=self.merkle_index,
-            observe=observe,
+            observe_stamp=observe,
         )
         self.records.resume()
         check_directory(settings, self.node_state, self.layout_store, self.records)
         self.standing = StandingStore(self.layout_store)
-        self.decisions = Decisions(env.data_folder, env.in_thread)
-        self.reclaims_name = self.decisions.take(RECLAIM_NAME)
+        self.decisions = DecisionMarkers(env.data_folder, env.in_thread)
+        self.reclaims_name = self.decisions.consume(RECLAIM_NAME)
         """True if the operator lets this directory take its name back from a successor."""
         if self.reclaims_name:
             self.standing.save_successor("").addErrback(lambda failure: failure.trap(DynamoError))

@@ -4,15 +4,15 @@ Each second, the fraction of time for background work (its share) is adjusted by
 Jain, 1989), based on the p99 of recent client latencies:
 
 - If latency exceeded the limit in that second, or a queue overflowed, the share is halved, down to
-  `FLOOR`: repair must not stop.
+  `SHARE_MIN`: repair must not stop.
 - Without recent client requests, the share is 1.
-- If latency is within the limit, the share grows by `INCREASE`.
+- If latency is within the limit, the share grows by `SHARE_INCREASE`.
 - Otherwise it is unchanged, so that one slow request counts only once.
 
 The limit is the lower of the configured target and `SLOWDOWN` times the baseline latency, because a
 target chosen for slow disks is too lax for fast ones. The baseline is measured in quiet seconds,
 which have almost no background work. Latency does not reflect throughput, so the share is capped at
-`BESIDE_STREAMS` during large uploads and downloads.
+`STREAMING_SHARE_MAX` during large uploads and downloads.
 
 Tasks that restore redundancy or add capacity must finish under any load, so they get a
 `guaranteed_share`. It starts small, because most such work is short, and then ramps up.
@@ -29,17 +29,17 @@ from typing import Protocol
 
 import attrs
 
-from dynamo.kernel.settings import TARGET_S
+from dynamo.kernel.settings import TARGET_LATENCY_S
 
-FLOOR = 0.05
+SHARE_MIN = 0.05
 """Minimum fraction of time for background work."""
 
-BESIDE_STREAMS = 0.25
+STREAMING_SHARE_MAX = 0.25
 """Maximum fraction of time for background work during large client uploads or downloads."""
 
-INCREASE = 0.02
+SHARE_INCREASE = 0.02
 
-DECREASE = 0.5
+SHARE_DECREASE = 0.5
 
 SLOT_S = 1.0
 """Interval at which the time budget of background work is adjusted."""
@@ -53,7 +53,7 @@ SLOWDOWN = 1.5
 LIMIT_MIN_S = 0.005
 """Lowest latency limit, in seconds. Clients do not notice smaller delays."""
 
-QUIET = 0.1
+QUIET_SHARE = 0.1
 """A second counts towards the latency baseline if background work used at most this fraction."""
 
 BASELINE_SLOTS = 10
@@ -94,20 +94,20 @@ class _Slot:
     counts: list[int]
     """Number of requests in each latency bucket."""
 
-    slowest: float = 0.0
+    max_latency_s: float = 0.0
     """Highest latency, in seconds."""
 
-    crowded: bool = False
+    has_overflowed: bool = False
     """True if a queue overflowed."""
 
-    worked: float = 0.0
+    background_s: float = 0.0
     """Time used by background work, in seconds."""
 
 
 class AdmissionControl:
     """Computes the fraction of time that a node's background work may use. Times are in seconds."""
 
-    def __init__(self, target: float = TARGET_S, streams: Streams | None = None) -> None:
+    def __init__(self, target: float = TARGET_LATENCY_S, streams: Streams | None = None) -> None:
         self._streams = streams
         # `limit` is the effective p99 latency limit, at most `target`.
         self.target = self.limit = target
@@ -115,34 +115,34 @@ class AdmissionControl:
             target * 2 ** (i / PER_DOUBLING)
             for i in range(-DOUBLINGS_BELOW * PER_DOUBLING, DOUBLINGS_ABOVE * PER_DOUBLING + 1)
         ]
-        self._slots = deque([self._empty()])
-        self._quiet: deque[tuple[int, list[int]]] = deque(maxlen=BASELINE_SAMPLES_MAX)
-        self._last_quiet = 0
-        self._last_served = -math.inf
+        self._slots = deque([self._make_slot()])
+        self._baseline_samples: deque[tuple[int, list[int]]] = deque(maxlen=BASELINE_SAMPLES_MAX)
+        self._last_quiet_second = 0
+        self._last_served_second = -math.inf
         self._second: int | None = None
-        self._from = self._until = 0.0
+        self._slot_start = self._slot_end = 0.0
         self._share = 1.0
 
-    def request_waited(self, now: float, latency_s: float) -> None:
+    def record_latency(self, now: float, latency_s: float) -> None:
         """Record the latency of a client request."""
-        if not self._from <= now < self._until:
+        if not self._slot_start <= now < self._slot_end:
             self._advance(now)
         slot = self._slots[-1]
         bounds = self._bounds
         slot.counts[bisect_left(bounds, latency_s, 0, len(bounds) - 1)] += 1
-        if latency_s > slot.slowest:
-            slot.slowest = latency_s
+        if latency_s > slot.max_latency_s:
+            slot.max_latency_s = latency_s
 
-    def queue_overflowed(self, now: float) -> None:
+    def record_overflow(self, now: float) -> None:
         """Record that a queue holds more than one batch of work."""
         self._advance(now)
-        self._slots[-1].crowded = True
+        self._slots[-1].has_overflowed = True
 
     def share(self, now: float) -> float:
-        """Return the fraction of time that all background work may use, from `FLOOR` to 1."""
+        """Return the fraction of time that all background work may use, from `SHARE_MIN` to 1."""
         self._advance(now)
         if self._streams is not None and self._streams.is_streaming():
-            return min(self._share, BESIDE_STREAMS)
+            return min(self._share, STREAMING_SHARE_MAX)
         return self._share
 
     def share_for_peers(self, now: float) -> float:
@@ -151,7 +151,7 @@ class AdmissionControl:
         This second and the next are excluded from the latency baseline.
         """
         share = self.share(now)
-        self._last_served = now // SLOT_S
+        self._last_served_second = now // SLOT_S
         return share
 
     def pause(
@@ -159,35 +159,35 @@ class AdmissionControl:
         now: float,
         duration_s: float,
         task_fraction: float = 1.0,
-        granted: float = 1.0,
-        guaranteed: float = 0.0,
+        granted_share: float = 1.0,
+        min_share: float = 0.0,
     ) -> float:
         """Return how long a task must pause after a step of `duration_s` seconds.
 
-        `task_fraction` is the task's part of the background time budget. `granted` is
-        a limit set by a peer that the step loaded, and `guaranteed` the task's minimum
+        `task_fraction` is the task's part of the background time budget. `granted_share` is
+        a limit set by a peer that the step loaded, and `min_share` the task's minimum
         (`guaranteed_share`).
         """
-        share = self.effective_share(now, granted)
-        self._slots[-1].worked += max(0.0, duration_s)
+        share = self.effective_share(now, granted_share)
+        self._slots[-1].background_s += max(0.0, duration_s)
         # The step overlapped earlier seconds, which must leave the baseline.
-        if duration_s > QUIET * SLOT_S:
+        if duration_s > QUIET_SHARE * SLOT_S:
             self._drop_baseline_from(int((now - duration_s) // SLOT_S))
         if share >= 1.0:
             return 0.0
-        share = max(share * task_fraction, min(guaranteed, 1.0))
+        share = max(share * task_fraction, min(min_share, 1.0))
         return min(max(0.0, duration_s) * (1.0 / share - 1.0), PAUSE_MAX_S)
 
     def effective_share(self, now: float, granted_share: float) -> float:
-        """Return the lower of the local time budget and a peer's, at least `FLOOR`."""
-        return max(FLOOR, min(self.share(now), granted_share))
+        """Return the lower of the local time budget and a peer's, at least `SHARE_MIN`."""
+        return max(SHARE_MIN, min(self.share(now), granted_share))
 
     def p99(self, now: float) -> float | None:
         """Return the recent p99 latency in seconds (up to 10 % high), or None without requests."""
         self._advance(now)
         return self._recent_p99()
 
-    def _percentile(self, histograms: Iterable[list[int]], min_requests: int = 1) -> float | None:
+    def _compute_p99(self, histograms: Iterable[list[int]], min_requests: int = 1) -> float | None:
         """Return the 99th percentile, or None if there were fewer than `min_requests` requests."""
         counts = [sum(column) for column in zip(*filter(any, histograms), strict=True)]
         total = sum(counts)
@@ -201,18 +201,18 @@ class AdmissionControl:
         return None
 
     def _recent_p99(self) -> float | None:
-        return self._percentile(slot.counts for slot in self._slots)
+        return self._compute_p99(slot.counts for slot in self._slots)
 
     def _advance(self, now: float) -> None:
         """Close the one-second slots that have elapsed, adjusting the time budget after each."""
         second = int(now // SLOT_S)
         if self._second is None:
-            self._second = self._last_quiet = second
+            self._second = self._last_quiet_second = second
         previous_second, self._second = self._second, second
-        self._from = second * SLOT_S
-        self._until = (second + 1) * SLOT_S
+        self._slot_start = second * SLOT_S
+        self._slot_end = (second + 1) * SLOT_S
         if second < previous_second:
-            self._last_quiet = min(self._last_quiet, second)
+            self._last_quiet_second = min(self._last_quiet_second, second)
             self._drop_baseline_from(second)
         # More rounds than this would change nothing, because no slot has any requests left.
         for _ in range(min(second - previous_second, SLOTS + 1)):
@@ -223,28 +223,28 @@ class AdmissionControl:
     def _sample_baseline(self, second: int) -> None:
         """Add the elapsed second to the latency baseline if background work was nearly idle."""
         last_slot = self._slots[-1]
-        if last_slot.worked > QUIET * SLOT_S or not any(last_slot.counts):
+        if last_slot.background_s > QUIET_SHARE * SLOT_S or not any(last_slot.counts):
             return
-        has_served_peers = 0 <= second - self._last_served <= 1
+        has_served_peers = 0 <= second - self._last_served_second <= 1
         if not has_served_peers:
-            self._last_quiet = second
+            self._last_quiet_second = second
         # Peers were served in this second. Use it only after a long time without a quiet one.
-        elif self._share > QUIET or second - self._last_quiet <= RELEARN_S:
+        elif self._share > QUIET_SHARE or second - self._last_quiet_second <= RELEARN_S:
             return
-        self._quiet.append((second, last_slot.counts))
+        self._baseline_samples.append((second, last_slot.counts))
         self._set_limit()
 
     def _drop_baseline_from(self, first_second: int) -> None:
         """Drop baseline samples from `first_second` on, after a long step or a backward clock
         jump."""
-        if self._quiet and self._quiet[-1][0] >= first_second:
-            while self._quiet and self._quiet[-1][0] >= first_second:
-                self._quiet.pop()
+        if self._baseline_samples and self._baseline_samples[-1][0] >= first_second:
+            while self._baseline_samples and self._baseline_samples[-1][0] >= first_second:
+                self._baseline_samples.pop()
             self._set_limit()
 
     def _set_limit(self) -> None:
-        samples = itertools.islice(reversed(self._quiet), BASELINE_SLOTS)
-        baseline = self._percentile((counts for _, counts in samples), BASELINE_REQUESTS_MIN)
+        samples = itertools.islice(reversed(self._baseline_samples), BASELINE_SLOTS)
+        baseline = self._compute_p99((counts for _, counts in samples), BASELINE_REQUESTS_MIN)
         tolerated_s = self.target if baseline is None else max(LIMIT_MIN_S, SLOWDOWN * baseline)
         self.limit = min(self.target, tolerated_s)
 
@@ -252,26 +252,26 @@ class AdmissionControl:
         last_slot = self._slots[-1]
         p99 = self._recent_p99()
         is_over_limit = p99 is not None and p99 > self.limit
-        if last_slot.crowded or (is_over_limit and last_slot.slowest > self.limit):
-            self._share = max(FLOOR, self._share * DECREASE)
-        elif p99 is None and not any(slot.crowded for slot in self._slots):
+        if last_slot.has_overflowed or (is_over_limit and last_slot.max_latency_s > self.limit):
+            self._share = max(SHARE_MIN, self._share * SHARE_DECREASE)
+        elif p99 is None and not any(slot.has_overflowed for slot in self._slots):
             self._share = 1.0
         elif not is_over_limit:
-            self._share = min(1.0, self._share + INCREASE)
+            self._share = min(1.0, self._share + SHARE_INCREASE)
 
     def _begin_slot(self) -> None:
         if len(self._slots) == SLOTS:
             self._slots.popleft()
-        self._slots.append(self._empty())
+        self._slots.append(self._make_slot())
 
-    def _empty(self) -> _Slot:
+    def _make_slot(self) -> _Slot:
         return _Slot([0] * len(self._bounds))
 
 
 WINDOW_S = 60.0
 """Time over which a rate is measured, in seconds."""
 
-EVERY_S = 1.0
+SAMPLE_INTERVAL_S = 1.0
 """Minimum interval between retained samples."""
 
 
@@ -283,7 +283,7 @@ class RateMeter:
 
     def add_count(self, now: float, count: int) -> None:
         samples = self._samples
-        if len(samples) > 1 and now - samples[-2][0] < EVERY_S:
+        if len(samples) > 1 and now - samples[-2][0] < SAMPLE_INTERVAL_S:
             samples.pop()
         samples.append((now, count))
         while len(samples) > 1 and samples[1][0] <= now - WINDOW_S:
@@ -294,16 +294,18 @@ class RateMeter:
         while len(samples) > 1 and samples[1][0] <= now - WINDOW_S:
             samples.popleft()
         oldest_time, oldest_count = samples[0]
-        return (samples[-1][1] - oldest_count) / min(max(now - oldest_time, EVERY_S), WINDOW_S)
+        return (samples[-1][1] - oldest_count) / min(
+            max(now - oldest_time, SAMPLE_INTERVAL_S), WINDOW_S
+        )
 
 
-FIRST = 0.1
+INITIAL_GUARANTEE = 0.1
 """Initial fraction of time guaranteed to a task that restores redundancy or capacity."""
 
-FULL = 0.5
+FULL_GUARANTEE = 0.5
 
 GROWTH_S = 30.0
-"""Seconds over which the guaranteed fraction ramps from `FIRST` to `FULL`."""
+"""Seconds over which the guaranteed fraction ramps from `INITIAL_GUARANTEE` to `FULL_GUARANTEE`."""
 
 
 def guaranteed_share(waited_s: float, tasks: float = 1) -> float:
@@ -312,4 +314,4 @@ def guaranteed_share(waited_s: float, tasks: float = 1) -> float:
     `waited_s` is how long it has had work. The guarantee is split evenly among `tasks` busy tasks.
     """
     ramp = min(max(0.0, waited_s) / GROWTH_S, 1.0)
-    return (FIRST + (FULL - FIRST) * ramp) / tasks
+    return (INITIAL_GUARANTEE + (FULL_GUARANTEE - INITIAL_GUARANTEE) * ramp) / tasks

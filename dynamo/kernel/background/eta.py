@@ -21,23 +21,23 @@ class WorkEstimate:
     """Extrapolates a task's remaining active time, excluding pauses, from its progress."""
 
     def __init__(self, units_done: int = 0) -> None:
-        self._worked = 0.0
+        self._active_s = 0.0
         self._samples = deque([(0.0, units_done)])
 
     def add_step(self, duration_s: float, units_done: int) -> None:
         """Record a step's duration and the cumulative progress. A decrease resets the estimate."""
-        self._worked += max(0.0, duration_s)
+        self._active_s += max(0.0, duration_s)
         samples = self._samples
         if units_done < samples[-1][1]:
             samples.clear()
         if not samples or units_done > samples[-1][1]:
             if len(samples) > 1 and samples[-1][0] - samples[-2][0] < SPACING_S:
                 samples.pop()
-            samples.append((self._worked, units_done))
-        while len(samples) > 2 and samples[1][0] <= self._worked - WINDOW_S:
+            samples.append((self._active_s, units_done))
+        while len(samples) > 2 and samples[1][0] <= self._active_s - WINDOW_S:
             samples.popleft()
 
-    def left(self, units: int, step_age_s: float = 0.0) -> float | None:
+    def seconds_left(self, units: int, step_age_s: float = 0.0) -> float | None:
         """Return the active seconds needed for `units` more, or None if there is no progress yet.
 
         Units may complete in batches, so time spent since the last progress is credited, and is
@@ -49,7 +49,7 @@ class WorkEstimate:
             return 0.0
         if last_units == first_units:
             return None
-        spent_s = self._worked - last_time + max(0.0, step_age_s)
+        spent_s = self._active_s - last_time + max(0.0, step_age_s)
         return max(units * (last_time - first_time) / (last_units - first_units) - spent_s, spent_s)
 
 

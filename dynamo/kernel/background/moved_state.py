@@ -33,7 +33,7 @@ class StateSources:
         """Reset the set of copied members, discarding the results of requests in flight."""
         self.copied = set()
 
-    async def take(self, names: Iterable[str]) -> dict[str, DynamoError]:
+    async def copy_state(self, names: Iterable[str]) -> dict[str, DynamoError]:
         """Copy the state of members not yet in `copied`. Return the errors by member."""
         copied_names = self.copied
         requested_names = set(names)

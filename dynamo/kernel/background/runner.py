@@ -30,11 +30,11 @@ from dynamo.kernel.background.eta import WorkEstimate, seconds_until
 from dynamo.kernel.background.task import Task, WakeUp
 from dynamo.kernel.interfaces import Liveness
 from dynamo.log import make_logger
-from dynamo.runtime.stalls import running, timed
+from dynamo.runtime.stalls import rename_current_call, timed
 
 PAUSE_MAX_S = 60.0
 
-IDLE_BEAT_S = 1.0
+IDLE_TICK_S = 1.0
 """Idle tasks are polled on a common tick, because waking the process costs more than the poll."""
 
 SLICE_S = 0.05
@@ -68,7 +68,7 @@ class TaskRun:
     advances: int = 0
     """Counts the signs of progress: steps without a failure, and the pauses of long steps."""
 
-    running: Deferred[bool] | None = None
+    current_step: Deferred[bool] | None = None
 
     timer: IDelayedCall | None = None
 
@@ -80,9 +80,9 @@ class TaskRun:
     """True if the last step reported more work."""
 
     steps: int = 0
-    began: float = 0.0
+    started_at: float = 0.0
 
-    worked: float = 0.0
+    active_s: float = 0.0
     """The latest step's active time before its most recent throttling pause."""
 
     working_since: float = 0.0
@@ -97,14 +97,14 @@ class TaskRun:
 
     def seconds_worked(self, now: float) -> float:
         """Return the active time of the latest step, excluding pauses."""
-        return self.worked + max(0.0, now - self.working_since)
+        return self.active_s + max(0.0, now - self.working_since)
 
     @property
     def state(self) -> State:
         """Return the state that operators see. If a task is paused, its last step may still run."""
         if self.paused:
             return "paused"
-        return "running" if self.busy or self.running is not None else "idle"
+        return "running" if self.busy or self.current_step is not None else "idle"
 
 
 @attrs.frozen
@@ -133,7 +133,7 @@ class UnfinishedWork:
 
     name: str
     progress: tuple[int, int]
-    why: str
+    reason: str
     """The last failure, or "" if the task is only in a step."""
 
 
@@ -175,7 +175,7 @@ class Runner:
         self._node = node
         self._runs: dict[str, TaskRun] = {}
         self._stopping = False
-        self._began = clock.seconds()
+        self._started_at = clock.seconds()
 
     def add(self, task: Task) -> TaskRun:
         units_done, _ = task.progress() or (0, None)
@@ -208,21 +208,23 @@ class Runner:
         if run.woken and run.timer is not None and run.timer.active():
             return  # It was woken already and is about to be stepped.
         run.woken = True
-        if run.running is None:
-            self._schedule(run, self._wait(run))
+        if run.current_step is None:
+            self._schedule(run, self._remaining_pause(run))
 
     async def throttle(self, name: str) -> None:
         """Apply throttling within a long step. All coroutines of the step share one pause."""
         run = self._runs[name]
         now = self._clock.seconds()
-        if run.running is None:
+        if run.current_step is None:
             return
-        if now - run.began >= LONG_STEP_S:
+        if now - run.started_at >= LONG_STEP_S:
             run.advances += 1
         if now - run.working_since >= SLICE_S:
             # Ring changes wait for running steps, so a long step must not starve.
-            self._set_pause(run, now, guaranteed_share(now - run.began, self._restoring(run)))
-        if pause_s := self._wait(run):
+            self._set_pause(
+                run, now, guaranteed_share(now - run.started_at, self._count_restoring(run))
+            )
+        if pause_s := self._remaining_pause(run):
             await deferLater(self._clock, pause_s)  # type: ignore[arg-type]
 
     def stop(self) -> None:
@@ -231,8 +233,8 @@ class Runner:
         for run in self._runs.values():
             if run.timer is not None and run.timer.active():
                 run.timer.cancel()
-            if run.running is not None:
-                run.running.cancel()
+            if run.current_step is not None:
+                run.current_step.cancel()
 
     # Operator controls.
 
@@ -258,8 +260,8 @@ class Runner:
         if not run.paused:
             return
         run.paused = False
-        if run.running is None and not self._stopping:
-            self._schedule(run, self._wait(run))
+        if run.current_step is None and not self._stopping:
+            self._schedule(run, self._remaining_pause(run))
 
     def hurry(self, name: str) -> None:
         """Run a task unthrottled until it is done or resumed. Raises `KeyError` for an unknown
@@ -269,7 +271,7 @@ class Runner:
         run.hurried = True
         run.not_before = 0.0
         run.task.hurry()
-        if run.running is None and not self._stopping:
+        if run.current_step is None and not self._stopping:
             self._schedule(run, 0.0)
 
     def is_hurried(self, name: str) -> bool:
@@ -281,7 +283,7 @@ class Runner:
         now = self._clock.seconds()
         units_done, units_left = run.counts()
         rate = run.rate.per_second(now)
-        share = round(self._guaranteed(run, now), 3)
+        share = round(self._guaranteed_share(run, now), 3)
         eta_s = self.seconds_left(name)
         return TaskStatus(
             name,
@@ -298,19 +300,21 @@ class Runner:
         """Estimate when a task will finish its unblocked work. None if unknown or paused."""
         run = self._runs[name]
         now = self._clock.seconds()
-        units_left = run.task.due()
+        units_left = run.task.unblocked_work()
         if units_left is None or run.paused:
             return None
-        work_s = run.eta.left(
-            units_left, run.seconds_worked(now) if run.running is not None else 0.0
+        work_s = run.eta.seconds_left(
+            units_left, run.seconds_worked(now) if run.current_step is not None else 0.0
         )
         if work_s is None:
             return None
         if run.hurried:
             return round(work_s, 1)
         waited_s = 0.0 if run.restoring_since is None else now - run.restoring_since
-        share = self._admission.effective_share(now, run.task.granted_share()) * self._part(run)
-        tasks = self._restoring(run) if run.task.is_restoring() else inf
+        share = self._admission.effective_share(
+            now, run.task.granted_share()
+        ) * self._weighted_fraction(run)
+        tasks = self._count_restoring(run) if run.task.is_restoring() else inf
         return round(seconds_until(work_s, waited_s, tasks, share), 1)
 
     def throttle_status(self) -> ThrottleStatus:
@@ -326,8 +330,12 @@ class Runner:
         """Return the tasks that are in a step or have failed, except those that may not run."""
         unfinished = []
         for name, run in self._runs.items():
-            reason = run.error or run.task.why_failing()
-            if (reason or run.running is not None) and not run.paused and self._may_run(run.task):
+            reason = run.error or run.task.failure_reason()
+            if (
+                (reason or run.current_step is not None)
+                and not run.paused
+                and self._may_run(run.task)
+            ):
                 units_done, _ = run.task.progress() or (0, None)
                 unfinished.append(UnfinishedWork(name, (run.advances, units_done), reason))
         return unfinished
@@ -340,35 +348,37 @@ class Runner:
         if not run.paused:
             run.timer = self._clock.callLater(delay_s, self._begin, run)
 
-    def _wait(self, run: TaskRun) -> float:
+    def _remaining_pause(self, run: TaskRun) -> float:
         """Return the remaining seconds of a task's throttling pause."""
         # The bound matters if the clock is set back during a pause.
         return min(max(0.0, run.not_before - self._clock.seconds()), THROTTLE_MAX_S)
 
     def _idle_delay(self, run: TaskRun) -> float:
         """Return an idle task's polling delay, rounded down to the common tick."""
-        if run.task.idle_s < IDLE_BEAT_S:
+        if run.task.idle_s < IDLE_TICK_S:
             return run.task.idle_s
-        past_tick_s = (self._clock.seconds() - self._began + run.task.idle_s) % IDLE_BEAT_S
+        past_tick_s = (self._clock.seconds() - self._started_at + run.task.idle_s) % IDLE_TICK_S
         # A step that ended just before a tick must not run again at that tick.
-        return run.task.idle_s - past_tick_s if past_tick_s < IDLE_BEAT_S * 0.9 else run.task.idle_s
+        return run.task.idle_s - past_tick_s if past_tick_s < IDLE_TICK_S * 0.9 else run.task.idle_s
 
     @timed
     def _begin(self, run: TaskRun) -> None:
         run.woken = False
-        running(run.task.name)  # Attributes a slow reactor iteration to this task.
+        rename_current_call(run.task.name)  # Attributes a slow reactor iteration to this task.
         # `run.running` is set before the step starts, because a step may wake its own task.
         start: Deferred[TaskRun] = Deferred()
-        run.running = start.addCallback(lambda run: Deferred.fromCoroutine(self._step(run)))
-        run.running.addCallbacks(
-            self._stepped, self._failed, callbackArgs=(run,), errbackArgs=(run,)
+        run.current_step = start.addCallback(
+            lambda run: Deferred.fromCoroutine(self._run_step(run))
+        )
+        run.current_step.addCallbacks(
+            self._step_succeeded, self._step_failed, callbackArgs=(run,), errbackArgs=(run,)
         )
         start.callback(run)
 
-    async def _step(self, run: TaskRun) -> bool:
+    async def _run_step(self, run: TaskRun) -> bool:
         """Run and time one step, then compute its throttling pause."""
-        started_at = run.began = run.working_since = self._clock.seconds()
-        run.worked = 0.0
+        started_at = run.started_at = run.working_since = self._clock.seconds()
+        run.active_s = 0.0
         try:
             has_more = self._may_run(run.task) and await run.task.step()
         finally:
@@ -389,14 +399,14 @@ class Runner:
     def _set_pause(self, run: TaskRun, now: float, min_share: float = 0.0) -> None:
         """Compute a task's next throttling pause. `min_share` is its minimum duty cycle."""
         if self._node.is_crowded():
-            self._admission.queue_overflowed(now)
+            self._admission.record_overflow(now)
         duration_s = now - run.working_since
-        min_share = max(min_share, self._guaranteed(run, now))
+        min_share = max(min_share, self._guaranteed_share(run, now))
         pause = self._admission.pause(
-            now, duration_s, self._part(run), run.task.granted_share(), min_share
+            now, duration_s, self._weighted_fraction(run), run.task.granted_share(), min_share
         )
-        run.worked = run.seconds_worked(now)
-        run.not_before = run.working_since = now + max(pause, self._wait(run))
+        run.active_s = run.seconds_worked(now)
+        run.not_before = run.working_since = now + max(pause, self._remaining_pause(run))
 
     def _may_run(self, task: Task) -> bool:
         """Return False if the task must wait until this node has joined.
@@ -406,15 +416,15 @@ class Runner:
         """
         return not task.needs_membership or self._node.is_member()
 
-    def _guaranteed(self, run: TaskRun, now: float) -> float:
+    def _guaranteed_share(self, run: TaskRun, now: float) -> float:
         """Return the fraction of time that a task gets regardless of client latency."""
         if run.hurried:
             return 1.0
         if run.restoring_since is None:
             return 0.0
-        return guaranteed_share(now - run.restoring_since, self._restoring(run))
+        return guaranteed_share(now - run.restoring_since, self._count_restoring(run))
 
-    def _restoring(self, run: TaskRun) -> int:
+    def _count_restoring(self, run: TaskRun) -> int:
         """Count the busy tasks that restore redundancy or capacity, including `run`."""
         return 1 + sum(
             other_run.restoring_since is not None and other_run.busy and not other_run.paused
@@ -422,7 +432,7 @@ class Runner:
             if other_run is not run
         )
 
-    def _part(self, run: TaskRun) -> float:
+    def _weighted_fraction(self, run: TaskRun) -> float:
         """Return the task's weighted fraction of the background time budget."""
         busy_weight = sum(
             other_run.task.weight
@@ -431,22 +441,22 @@ class Runner:
         )
         return run.task.weight / busy_weight
 
-    def _stepped(self, has_more: bool, run: TaskRun) -> None:
-        run.running = None
+    def _step_succeeded(self, has_more: bool, run: TaskRun) -> None:
+        run.current_step = None
         run.faults = 0
         run.busy = has_more
         run.error = ""
         if self._stopping:
             return
-        if not run.task.why_failing():
+        if not run.task.failure_reason():
             run.advances += 1
         if has_more:
-            self._schedule(run, max(run.task.busy_s, self._wait(run)))
+            self._schedule(run, max(run.task.busy_s, self._remaining_pause(run)))
         else:
             self._schedule(run, run.task.busy_s if run.woken else self._idle_delay(run))
 
-    def _failed(self, failure: Failure, run: TaskRun) -> None:
-        run.running = None
+    def _step_failed(self, failure: Failure, run: TaskRun) -> None:
+        run.current_step = None
         run.busy = False
         run.woken = False
         if self._stopping:

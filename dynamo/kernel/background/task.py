@@ -50,12 +50,12 @@ class Task(ABC):
         counted."""
         return None
 
-    def due(self) -> int | None:
+    def unblocked_work(self) -> int | None:
         """Return the amount of remaining work that is not blocked, or None if unknown."""
         progress = self.progress()
         return None if progress is None else progress[1]
 
-    def why_failing(self) -> str:
+    def failure_reason(self) -> str:
         """Return why work is being retried, or "". A task that handles errors must tell them here,
         until an attempt has succeeded."""
         return ""

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId, join_contexts
-from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.quorum.poll import ScatterGather
 from dynamo.kernel.wire.peer_messages import Read, ReadReply
 
 
@@ -15,9 +15,9 @@ async def read_and_merge(
     record_id: RecordId,
     names: Sequence[str],
     *,
-    latest: bool,
-    whole: bool = False,
-    wanted: Context | None = None,
+    keeps_latest: bool,
+    with_body: bool = False,
+    target_context: Context | None = None,
 ) -> Record:
     """Read a key from all of `names`, and merge the records that arrive in time.
 
@@ -25,15 +25,17 @@ async def read_and_merge(
     """
 
     def covers_target() -> bool:
-        contexts = (reply.record.context for reply in requests.answers.values())
-        return wanted is not None and any(join_contexts(c, wanted) == c for c in contexts)
+        contexts = (reply.record.context for reply in requests.responses.values())
+        return target_context is not None and any(
+            join_contexts(c, target_context) == c for c in contexts
+        )
 
-    requests = Poll[str, ReadReply](replication.clock)
-    op = Read(*record_id, whole, is_nested=True)
+    requests = ScatterGather[str, ReadReply](replication.clock)
+    op = Read(*record_id, with_body, is_nested=True)
     for name in names:
-        requests.ask(name, replication.view.replica(name).call(op))
+        requests.track(name, replication.view.replica(name).call(op))
     await requests.wait(2 * replication.optional_wait_s(names), covers_target)
     record = EMPTY
-    for reply in requests.answers.values():
-        record = record.merge(reply.record, latest=latest)
+    for reply in requests.responses.values():
+        record = record.merge(reply.record, latest=keeps_latest)
     return record

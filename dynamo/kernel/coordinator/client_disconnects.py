@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import ClientLeft, DynamoError, NotReady
 
-SOON_S = 2.0
+READ_AGE_MAX_S = 2.0
 """Maximum age in seconds of the read in a read-modify-write."""
 
 T = TypeVar("T")
@@ -35,10 +35,10 @@ def require_recent_read(
 ) -> Callable[[], bool]:
     """Return a `client_left` callback that also aborts a read-modify-write whose read is too old.
 
-    It raises `NotReady` from `SOON_S` seconds after `read_at` (by default now), so that a paused
+    It raises `NotReady` from `READ_AGE_MAX_S` seconds after `read_at` (by default now), so that a paused
     process cannot act on stale data.
     """
-    deadline = (clock.seconds() if read_at is None else read_at) + SOON_S
+    deadline = (clock.seconds() if read_at is None else read_at) + READ_AGE_MAX_S
 
     def check_client_left() -> bool:
         if clock.seconds() > deadline:

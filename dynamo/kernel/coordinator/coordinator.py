@@ -19,11 +19,11 @@ from dynamo.kernel.coordinator.bodies.uploads import INLINE_MAX, BodyTransfer
 from dynamo.kernel.coordinator.buckets.operations import BucketOperations
 from dynamo.kernel.coordinator.client_disconnects import never_disconnects, run_shielded
 from dynamo.kernel.coordinator.extension_points import (
-    ConditionalOrder,
+    ConditionalRequest,
     ConditionalWrites,
     CoordinatorExtensions,
     Files,
-    offered,
+    require_extension,
 )
 from dynamo.kernel.coordinator.listing import PageQuery
 from dynamo.kernel.coordinator.replicas import Replicas
@@ -35,7 +35,7 @@ from dynamo.kernel.coordinator.requests import (
     Upload,
     WriteResult,
 )
-from dynamo.kernel.coordinator.unversioned_files import PlainFiles
+from dynamo.kernel.coordinator.unversioned_files import UnversionedFiles
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import Condition, Guard
@@ -68,7 +68,7 @@ class Coordinator(BucketOperations):
         self.tokens = tokens
         self.extensions = extensions
         self.contents = FileContents(replicas, bodies, extensions.cipher, extensions.coded)
-        self._plain = PlainFiles(replicas)
+        self._unversioned_files = UnversionedFiles(replicas)
 
     async def put(
         self,
@@ -102,13 +102,13 @@ class Coordinator(BucketOperations):
         length = upload.body.length
         quotas = None
         if bucket.properties.max_bytes is not None and not upload.is_counted:
-            quotas = offered(self.extensions.quotas, "quotas")
+            quotas = require_extension(self.extensions.quotas, "quotas")
             await quotas.require_capacity(self, bucket, key, length or 1, attempt)
         if expect != "any":
-            await self._expect(bucket, key, options, expect, attempt)
-        conditional = self._with_condition(bucket, key, options, condition, attempt, client_left)
+            await self._check_expectation(bucket, key, options, expect, attempt)
+        conditional = self._make_conditional(bucket, key, options, condition, attempt, client_left)
         if conditional is not None:
-            await self._conditions.check(
+            await self._conditional_writer.check(
                 conditional, is_large=length is None or length > INLINE_MAX
             )
         # Replicate the chunks first, then the record that references them.
@@ -123,7 +123,7 @@ class Coordinator(BucketOperations):
                 await received.wait_until_stored(leaves_stragglers=conditional is None)
             if quotas is not None and length is None:
                 await quotas.require_capacity(self, bucket, key, draft.size, attempt)
-            bucket = self.replicas.latest_of(bucket)  # The bucket or ring may have changed.
+            bucket = self.replicas.refresh_bucket(bucket)  # The bucket or ring may have changed.
             quorum = self.replicas.quorum_for(bucket, options, "write")
             request = WriteRequest(
                 bucket.bucket_id, encoded_key, draft, context, quorum, attempt, client_left
@@ -134,7 +134,7 @@ class Coordinator(BucketOperations):
             self.bodies.discard(received)
             raise
         self.contents.end_upload(received, result, bucket, encoded_key, quorum)
-        await self.closing.require_open(bucket)
+        await self.closer.require_open(bucket)
         return result
 
     async def get(
@@ -151,7 +151,7 @@ class Coordinator(BucketOperations):
         else:
             result = await self.files_of(bucket, key).read(bucket, key, options)
         # Callers authorize after the read, and a deleted bucket has no policy left to deny access.
-        self.buckets.require_kept(bucket)
+        self.buckets.require_not_deleted(bucket)
         return result
 
     def stream(
@@ -187,13 +187,13 @@ class Coordinator(BucketOperations):
         bucket = await self.replicas.find_bucket(bucket_name)
         quorum = self.replicas.quorum_for(bucket, options, "delete")
         if expect != "any":
-            await self._expect(bucket, key, options, expect, attempt)
+            await self._check_expectation(bucket, key, options, expect, attempt)
         # Only a `Guard` can accompany a context, and the context already protects newer versions.
         condition = condition if context is None else None
-        conditional = self._with_condition(bucket, key, options, condition, attempt, client_left)
+        conditional = self._make_conditional(bucket, key, options, condition, attempt, client_left)
         if conditional is not None:
             conditional = conditional._replace(author=author)
-            await self._conditions.check(conditional, is_large=False)
+            await self._conditional_writer.check(conditional, is_large=False)
         encoded_key = record_key(key, version_id or NULL).encode()
         request = WriteRequest(
             bucket.bucket_id,
@@ -231,7 +231,7 @@ class Coordinator(BucketOperations):
         bucket = await self.replicas.find_bucket(bucket_name)
         quorum = self.replicas.quorum_for(bucket, options, "listing")
         query = PageQuery(prefix, delimiter, start_after, limit, bounded)
-        with self.replicas.in_flight.work():
+        with self.replicas.in_flight.track():
             return await self.files_of(bucket, prefix).list(bucket, query, quorum)
 
     async def stage(self, upload: Upload, scope: ExitStack) -> Upload:
@@ -250,17 +250,21 @@ class Coordinator(BucketOperations):
     def files_of(self, bucket: Bucket, key: str) -> Files:
         """Return the versioned or unversioned `Files` implementation that handles this key."""
         if keeps_versions(bucket.properties, key):
-            return offered(self.extensions.versioned, "versioning")
-        return self._plain
+            return require_extension(self.extensions.versioned, "versioning")
+        return self._unversioned_files
 
     def _write(
-        self, bucket: Bucket, key: str, request: WriteRequest, conditional: ConditionalOrder | None
+        self,
+        bucket: Bucket,
+        key: str,
+        request: WriteRequest,
+        conditional: ConditionalRequest | None,
     ) -> Awaitable[WriteResult]:
         if conditional is not None:
-            return run_shielded(self._conditions.write(conditional, request.draft))
+            return run_shielded(self._conditional_writer.write(conditional, request.draft))
         return self.files_of(bucket, key).write(bucket, key, request)
 
-    async def _expect(
+    async def _check_expectation(
         self,
         bucket: Bucket,
         key: str,
@@ -271,7 +275,7 @@ class Coordinator(BucketOperations):
         """Raise `FileExists` or `NoSuchFile` unless a quorum read confirms `expect`."""
         quorum = self.replicas.quorum_for(bucket, options, "read")
         write_id = b"" if attempt is None else attempt.write
-        record = await self.files_of(bucket, key).look(bucket, key, quorum, write_id)
+        record = await self.files_of(bucket, key).read_metadata(bucket, key, quorum, write_id)
         if write_id and record.has_write(write_id):
             # An earlier attempt of this request created or deleted the file. The write will return
             # that attempt's result.
@@ -283,10 +287,10 @@ class Coordinator(BucketOperations):
             raise NoSuchFile(bucket.name, key)
 
     @property
-    def _conditions(self) -> ConditionalWrites:
-        return offered(self.extensions.conditional, "conditional writes")
+    def _conditional_writer(self) -> ConditionalWrites:
+        return require_extension(self.extensions.conditional, "conditional writes")
 
-    def _with_condition(
+    def _make_conditional(
         self,
         bucket: Bucket,
         key: str,
@@ -294,7 +298,7 @@ class Coordinator(BucketOperations):
         condition: Condition | None,
         attempt: Attempt | None,
         client_left: Callable[[], bool],
-    ) -> ConditionalOrder | None:
+    ) -> ConditionalRequest | None:
         """Build the parameters of a conditional write, or return None if a plain write will do.
 
         An implicit condition (`Guard`) is dropped if the bucket does not support conditional
@@ -302,9 +306,9 @@ class Coordinator(BucketOperations):
         """
         writer = self.extensions.conditional
         if condition is None or (
-            isinstance(condition, Guard) and not (writer and writer.is_offered(bucket))
+            isinstance(condition, Guard) and not (writer and writer.is_supported(bucket))
         ):
             return None
         # Records remember write ids of this length even after their version is superseded.
         attempt = attempt or Attempt(self.replicas.rng.randbytes(IDEMPOTENT_ID_BYTES), first=True)
-        return ConditionalOrder(bucket, key, options, condition, attempt, client_left)
+        return ConditionalRequest(bucket, key, options, condition, attempt, client_left)

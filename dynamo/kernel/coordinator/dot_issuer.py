@@ -32,12 +32,12 @@ class DotIssuer:
         """Handle `Reserve`. Raises `NotReady` if this node has no actor id yet."""
         replication = self.replication
         if not replication.view.joined:
-            raise NotReady(replication.view.why_not_joined())
-        await self.reserver.ready()
+            raise NotReady(replication.view.not_joined_reason())
+        await self.reserver.persist_marker()
         await replication.records.wait_until_loaded(op.bucket_id, op.key)
         missed_record = await self._read_missed_writes(op)
         try:
-            return self._issue(op, missed_record)
+            return self._issue_dot(op, missed_record)
         except UnissuedDot as error:
             log.error("{why} To keep dots unique, this node switches to a new actor id.", why=error)
         except Overloaded:
@@ -45,8 +45,8 @@ class DotIssuer:
             if replication.clock.seconds() < self._renewed_at + RENEWAL_S:
                 raise
             self._renewed_at = replication.clock.seconds()
-        await self.reserver.renew()
-        return self._issue(op, missed_record)
+        await self.reserver.renew_epoch()
+        return self._issue_dot(op, missed_record)
 
     async def _read_missed_writes(self, op: Reserve) -> Record | None:
         """Return the other owners' record, if the write must supersede what this node missed."""
@@ -55,11 +55,15 @@ class DotIssuer:
         if not sources or (op.context is not None and not op.latest):
             return None
         return await read_and_merge(
-            self.replication, record_id, sources, latest=op.latest, whole=True
+            self.replication, record_id, sources, keeps_latest=op.latest, with_body=True
         )
 
-    def _issue(self, op: Reserve, missed_record: Record | None) -> ReserveReply:
+    def _issue_dot(self, op: Reserve, missed_record: Record | None) -> ReserveReply:
         reply = self.reserver.reserve(
-            (op.bucket_id, op.key), op.write, op.context, more=missed_record, latest=op.latest
+            (op.bucket_id, op.key),
+            op.write,
+            op.context,
+            peer_record=missed_record,
+            latest=op.latest,
         )
         return replace(reply, is_current=not self.replication.read_dependencies.has_missed_writes)

@@ -10,7 +10,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 import attrs
 
-from dynamo.errors import NotOffered
+from dynamo.errors import UnsupportedFeature
 from dynamo.kernel.coordinator.bodies.downloads import ChunkOrigin
 from dynamo.kernel.coordinator.listing import PageQuery
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
@@ -34,7 +34,7 @@ T = TypeVar("T")
 class Files(Protocol):
     """Maps a bucket's files to records.
 
-    `PlainFiles` uses one record per file, and the versioning feature one per object version.
+    `UnversionedFiles` uses one record per file, and the versioning feature one per object version.
     """
 
     def write(self, bucket: Bucket, key: str, request: WriteRequest) -> Awaitable[WriteResult]:
@@ -43,7 +43,7 @@ class Files(Protocol):
     def read(self, bucket: Bucket, key: str, options: RequestOptions) -> Awaitable[ReadResult]:
         """Read the file's current version."""
 
-    async def look(
+    async def read_metadata(
         self, bucket: Bucket, key: str, quorum: QuorumOptions, write_id: bytes
     ) -> Record:
         """Read the record that has `write_id`, or else the one that determines whether the file
@@ -56,7 +56,7 @@ class Files(Protocol):
         """Return one page of a listing, without deleted files."""
 
 
-class ConditionalOrder(NamedTuple):
+class ConditionalRequest(NamedTuple):
     """A client's write or delete with a condition."""
 
     bucket: Bucket
@@ -75,14 +75,14 @@ class ConditionalWrites(Protocol):
     `dynamo.features.conditional_writes.writer.ConditionalWriter` decides them by Paxos.
     """
 
-    def is_offered(self, bucket: Bucket) -> bool:
+    def is_supported(self, bucket: Bucket) -> bool:
         """Return True if this bucket supports conditional writes."""
 
-    async def check(self, request: ConditionalOrder, *, is_large: bool) -> None:
+    async def check(self, request: ConditionalRequest, *, is_large: bool) -> None:
         """Reject a conditional write before its body is read, where an early check is
         worthwhile."""
 
-    async def write(self, request: ConditionalOrder, draft: Version | None) -> WriteResult:
+    async def write(self, request: ConditionalRequest, draft: Version | None) -> WriteResult:
         """Store `draft`, or delete the file, if the condition holds."""
 
 
@@ -148,8 +148,8 @@ class CoordinatorExtensions:
     coded: CodedFiles | None = None
 
 
-def offered(feature: T | None, name: str) -> T:
-    """Return `feature`, or raise `NotOffered` if the node was built without it."""
+def require_extension(feature: T | None, name: str) -> T:
+    """Return `feature`, or raise `UnsupportedFeature` if the node was built without it."""
     if feature is None:
-        raise NotOffered(f"This request needs {name}, which this node was built without.")
+        raise UnsupportedFeature(f"This request needs {name}, which this node was built without.")
     return feature

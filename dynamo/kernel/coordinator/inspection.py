@@ -8,7 +8,7 @@ from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.wire.peer_messages import Inspect, InspectReply
 
-PATIENCE_S = 2.0
+INSPECT_TIMEOUT_S = 2.0
 """Timeout in seconds for each inspected replica."""
 
 
@@ -31,7 +31,7 @@ async def inspect_key(
     for name in (*preference.owners, *(t.name for t in preference.targets if t.fallback_for)):
         call = view.replica(name).call(Inspect(bucket.bucket_id, encoded_key))
         try:
-            reply = await call.addTimeout(min(quorum.timeout, PATIENCE_S), replicas.clock)
+            reply = await call.addTimeout(min(quorum.timeout, INSPECT_TIMEOUT_S), replicas.clock)
             replies[name] = reply
         except Exception as error:
             replies[name] = error

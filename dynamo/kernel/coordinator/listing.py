@@ -14,7 +14,7 @@ from dynamo.kernel.coordinator.skipping_scan import (
     UNLISTED_MIN,
     SkippingScan,
 )
-from dynamo.kernel.model.folders import AFTER_ALL, group_of
+from dynamo.kernel.model.folders import AFTER_ALL, common_prefix_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.peer_messages import Scan
@@ -32,7 +32,7 @@ class PageQuery(NamedTuple):
     def first_scan(self, bucket_id: bytes, after: bytes, quorum: QuorumOptions) -> Scan:
         """Return the first `Scan` request for this page, starting after the record key `after`."""
         prefix, delimiter, start_after, limit, _ = self
-        if start_after and group_of(start_after, prefix, delimiter) == start_after:
+        if start_after and common_prefix_of(start_after, prefix, delimiter) == start_after:
             after = start_after.encode() + AFTER_ALL  # The previous page listed this prefix.
         entry_count = limit + 1  # The extra entry shows whether the listing is truncated.
         page_size = 0 if "\0" in prefix else entry_count
@@ -83,7 +83,7 @@ async def collect_page(
         siblings = record.siblings()
         if not siblings:
             continue
-        common_prefix = delimiter and group_of(key, prefix, delimiter)
+        common_prefix = delimiter and common_prefix_of(key, prefix, delimiter)
         if len(objects) + len(prefixes) >= limit:
             return Page(objects=tuple(objects), prefixes=tuple(prefixes), next=last_key)
         skipping_scan.note_listed()

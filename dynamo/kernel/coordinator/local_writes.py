@@ -22,7 +22,7 @@ from dynamo.errors import StorageFault
 from dynamo.kernel.coordinator.replication import ReplicaFanOut
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.disk.health import SILENT
+from dynamo.kernel.storage.disk.health import UNRESPONSIVE_MESSAGE
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 
@@ -33,7 +33,7 @@ STALL_S = 0.5
 class DiskStalled(StorageFault):
     """The local disk is stalled, and this write is guaranteed not to be committed on it."""
 
-    def __init__(self, reason: str = SILENT) -> None:
+    def __init__(self, reason: str = UNRESPONSIVE_MESSAGE) -> None:
         super().__init__(reason)
 
 
@@ -61,8 +61,8 @@ class LocalWrites:
     reserver: DotReserver
     clock: IReactorTime
 
-    _waiting: dict[LocalWrite, None] = attrs.field(factory=dict)
-    _failed_over: int = 0
+    _pending_writes: dict[LocalWrite, None] = attrs.field(factory=dict)
+    _failover_count: int = 0
     _is_watching: bool = False
     _lock: threading.Lock = attrs.field(factory=threading.Lock)
     """Ensures that a commit job builds its record either before failover or not at all."""
@@ -74,11 +74,11 @@ class LocalWrites:
     def is_stalled(self) -> bool:
         """True until the stalled local commits finish. New writes must not wait for the disk
         meanwhile."""
-        return self._failed_over > 0
+        return self._failover_count > 0
 
     def watch(self, write: LocalWrite) -> None:
         """Register a write for failover in case the disk stalls before `end`."""
-        self._waiting[write] = None
+        self._pending_writes[write] = None
         if not self._is_watching:
             self._schedule_check()
 
@@ -95,11 +95,11 @@ class LocalWrites:
 
     def end(self, outcome: Record | Failure, write: LocalWrite) -> None:
         """Replicate a write after its local commit, unless it has already failed over."""
-        self._waiting.pop(write, None)
+        self._pending_writes.pop(write, None)
         if write.has_failed_over:
-            self._failed_over -= 1
+            self._failover_count -= 1
             if isinstance(outcome, Failure) and write.record is not None:
-                self.reserver.records.spend_epoch()
+                self.reserver.records.retire_epoch()
         elif isinstance(outcome, Failure):
             write.fan_out.give_up(outcome)
         else:
@@ -113,9 +113,9 @@ class LocalWrites:
 
     def _check_for_stall(self, commits: int) -> None:
         self._is_watching = False
-        if self._waiting and self.reserver.records.committer.commits == commits:
+        if self._pending_writes and self.reserver.records.committer.commits == commits:
             self._fail_over()
-        if self._waiting and not self._is_watching:
+        if self._pending_writes and not self._is_watching:
             self._schedule_check()
 
     def _fail_over(self) -> None:
@@ -125,16 +125,16 @@ class LocalWrites:
         with self._lock:
             failovers = [
                 write
-                for write in self._waiting
+                for write in self._pending_writes
                 if write.record is None
-                or (write.txn is self._txn and write.signer == signer and reserver.keep_marker())
+                or (write.txn is self._txn and write.signer == signer and reserver.retain_marker())
             ]
-            for write in self._waiting:
+            for write in self._pending_writes:
                 write.is_closed = True
             for write in failovers:
                 write.has_failed_over = True
-                del self._waiting[write]
-        self._failed_over += len(failovers)
+                del self._pending_writes[write]
+        self._failover_count += len(failovers)
         for write in failovers:
             if write.record is None:
                 write.fan_out.give_up(Failure(DiskStalled()))

@@ -13,7 +13,7 @@ from dynamo.kernel.quorum.poll import HedgedRequest
 from dynamo.kernel.ring.preference_list import PreferenceList
 
 
-class MajorityInquiry(HedgedRequest[Any]):
+class MajorityRequest(HedgedRequest[Any]):
     """A hedged request to as few owners as a majority needs, beside those already `counted`.
 
     Pending requests stay registered in `WorkInFlight`, even after `run` returns.
@@ -26,19 +26,19 @@ class MajorityInquiry(HedgedRequest[Any]):
         preference: PreferenceList,
         epoch: int,
         *,
-        done: Collection[str] = (),
-        first: Collection[str] = (),
+        counted: Collection[str] = (),
+        preferred: Collection[str] = (),
     ) -> None:
         """The `preferred` owners are queried before the others."""
         view = replication.view
         self._quorum = preference.majorities
-        self._known = frozenset(done)
+        self._counted = frozenset(counted)
         self._in_flight = replication.in_flight
-        self._since = epoch
+        self._epoch = epoch
         # Consistently prefer the next node by name, so that requests share batches.
-        names = [name for name in preference.all_owners if name not in done]
+        names = [name for name in preference.all_owners if name not in counted]
         names = replication.selector.rank(sorted(names, key=lambda name: (name < view.name, name)))
-        names.sort(key=lambda name: name not in first)
+        names.sort(key=lambda name: name not in preferred)
         HedgedRequest.__init__(self, send, names, 0, replication.write_timer)
 
     async def run(self, operation: str, deadline: float) -> None:
@@ -55,23 +55,23 @@ class MajorityInquiry(HedgedRequest[Any]):
         if operation == "write" and any(isinstance(e, StorageFull) for e in self.errors.values()):
             raise StorageFull(f"Too few nodes have enough free space for this write ({reason}).")
         raise QuorumNotMet(
-            operation, *self._quorum.shortfall(self._known.union(self.answers)), reason
+            operation, *self._quorum.shortfall(self._counted.union(self.responses)), reason
         )
 
-    def ask(self, name: str, deferred: Deferred[Any]) -> None:
-        self._in_flight.enter(self._since)
-        HedgedRequest.ask(self, name, deferred)
+    def track(self, name: str, deferred: Deferred[Any]) -> None:
+        self._in_flight.enter(self._epoch)
+        HedgedRequest.track(self, name, deferred)
 
     def on_response(self, name: str, response: Any) -> None:
-        self.answers[name] = response
-        self._in_flight.leave(self._since)
+        self.responses[name] = response
+        self._in_flight.leave(self._epoch)
 
     def on_error(self, name: str, error: BaseException) -> None:
         HedgedRequest.on_error(self, name, error)
-        self._in_flight.leave(self._since)
+        self._in_flight.leave(self._epoch)
 
     def is_enough(self) -> bool:
-        return self.suffice(self.answers.keys())
+        return self.is_quorum(self.responses.keys())
 
-    def suffice(self, names: Set[str]) -> bool:
-        return self._quorum.is_met(self._known.union(names))
+    def is_quorum(self, names: Set[str]) -> bool:
+        return self._quorum.is_met(self._counted.union(names))

@@ -22,7 +22,7 @@ class OlderMembers(Protocol):
     def would_damage(self, request: WriteRequest) -> bool:
         """Return True if a first-release member would corrupt or misreport this write."""
 
-    async def shut_out(self, feature: str) -> None:
+    async def exclude(self, feature: str) -> None:
         """Permanently reject first-release members, because they do not support `feature`.
 
         Raises `NotReady` if the ring still contains one.

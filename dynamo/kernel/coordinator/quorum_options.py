@@ -18,9 +18,9 @@ from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.ring.ring import Ring
 
-Count = int | Literal["quorum"]
+QuorumSize = int | Literal["quorum"]
 
-WRITING = ("write", "delete")
+WRITE_OPERATIONS = ("write", "delete")
 """Operations that have to reach both rings while the ring changes."""
 
 
@@ -30,7 +30,7 @@ class QuorumOptions:
 
     n: int
     """The replication factor."""
-    kept: int
+    permanent_n: int
     """Number of permanent replicas. If a request raises `n` above the bucket's, the extra nodes
     drop their replicas after handoff, so they may lack existing files."""
     r: int
@@ -50,18 +50,18 @@ class QuorumOptions:
     majority quorums. Conditional writes require this."""
 
     @property
-    def listed(self) -> int:
+    def listing_n(self) -> int:
         """The number of replicas per key that a listing may query. Nodes beyond the bucket's
         replication factor are included only if R requires them."""
-        return min(self.n, max(self.kept, self.r))
+        return min(self.n, max(self.permanent_n, self.r))
 
 
 class Defaults(msgspec.Struct, frozen=True, kw_only=True):
     """The cluster's replication defaults, from `replication` and `limits` in the configuration."""
 
     n: int = 3
-    r: Count = "quorum"
-    w: Count = "quorum"
+    r: QuorumSize = "quorum"
+    w: QuorumSize = "quorum"
     quorum: Literal["sloppy", "strict"] = "sloppy"
     timeout: float = 10.0
     """The default and maximum request timeout, in seconds."""
@@ -69,7 +69,7 @@ class Defaults(msgspec.Struct, frozen=True, kw_only=True):
 
 def max_replicas(ring: Ring, second_ring: Ring | None, operation: str) -> int:
     """Return the number of hosts that limits `n`. For a write, that is the larger ring's."""
-    if second_ring is not None and operation in WRITING:
+    if second_ring is not None and operation in WRITE_OPERATIONS:
         return max(len(ring.hosts), len(second_ring.hosts))
     return len(ring.hosts)
 
@@ -86,22 +86,22 @@ def resolve_options(
 
     Raises `QuorumNotMet` if the ring is too small, and `BadRequest` if R or W exceeds N.
     """
-    _check(options, options.n or properties.n)
+    _check_counts(options, options.n or properties.n)
     for count in (options.n, options.r, options.w):
         if isinstance(count, int) and count > host_count:
             raise QuorumNotMet(operation, 0, count, f"the ring has {host_count} members")
     n = min(options.n or properties.n or defaults.n, host_count)
-    _check(options, n)
+    _check_counts(options, n)
     quorum = options.quorum or properties.quorum or defaults.quorum
     copies = properties.n or defaults.n
-    r = _count(options.r, properties.r, defaults.r, n)
-    w = _count(options.w, properties.w, defaults.w, n)
-    counts = (r if operation == "read" else w, _count(None, properties.w, defaults.w, n))
+    r = _resolve_count(options.r, properties.r, defaults.r, n)
+    w = _resolve_count(options.w, properties.w, defaults.w, n)
+    counts = (r if operation == "read" else w, _resolve_count(None, properties.w, defaults.w, n))
     is_strict = quorum == "strict" == (properties.quorum or defaults.quorum)
     is_exact = is_strict and n == min(copies, host_count) and min(counts) >= majority(n)
     return QuorumOptions(
         n=n,
-        kept=min(n, copies),
+        permanent_n=min(n, copies),
         r=r,
         w=w,
         copies=copies,
@@ -112,7 +112,7 @@ def resolve_options(
     )
 
 
-def _check(options: RequestOptions, n: int | None) -> None:
+def _check_counts(options: RequestOptions, n: int | None) -> None:
     """Raise `BadRequest` if the requested R or W exceeds N."""
     for name, count in (("r", options.r), ("w", options.w)):
         if n is not None and isinstance(count, int) and count > n:
@@ -120,7 +120,9 @@ def _check(options: RequestOptions, n: int | None) -> None:
             raise BadRequest("bad_parameter", detail)
 
 
-def _count(request_count: Count | None, bucket_count: Count | None, default: Count, n: int) -> int:
+def _resolve_count(
+    request_count: QuorumSize | None, bucket_count: QuorumSize | None, default: QuorumSize, n: int
+) -> int:
     if isinstance(request_count, int):
         return request_count
     count = request_count or bucket_count or default

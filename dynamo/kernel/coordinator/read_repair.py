@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import DynamoError
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
-from dynamo.kernel.coordinator.reads import ReplicaAnswers
+from dynamo.kernel.coordinator.reads import ReplicaResponses
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.replica.transfer import deliver_record
 from dynamo.kernel.wire import peer_messages
@@ -35,7 +35,7 @@ class ReadRepair:
         self,
         bucket_id: bytes,
         key: bytes,
-        responses: ReplicaAnswers,
+        responses: ReplicaResponses,
         quorum: QuorumOptions,
         epoch: int,
     ) -> None:
@@ -47,7 +47,7 @@ class ReadRepair:
         if any(version.stripped for version in record.versions):
             return  # Fetching the content only for the repair would cost too much.
         preference_list = self.replication.preferences.preference_list
-        owners = preference_list(bucket_id, key, quorum.kept, quorum.strict).owners
+        owners = preference_list(bucket_id, key, quorum.permanent_n, quorum.strict).owners
         merge = peer_messages.Merge(bucket_id, key, record, quorum.keeps_latest)
         for name, copy in responses.records.items():
             if name not in owners or copy.has_same_versions(record):
@@ -63,15 +63,15 @@ class ReadRepair:
     def _send(self, name: str, merge: peer_messages.Merge, epoch: int) -> None:
         view = self.replication.view
         deferred = Deferred.fromCoroutine(deliver_record(view, view.replica(name), merge))
-        deferred.addCallbacks(self._repaired, self._failed)
+        deferred.addCallbacks(self._on_success, self._on_failure)
         deferred.addErrback(lambda f: log.failure("Internal error during read repair", failure=f))
         deferred.addBoth(lambda _: self.replication.in_flight.leave(epoch))
 
-    def _repaired(self, _: None) -> None:
+    def _on_success(self, _: None) -> None:
         self._in_flight -= 1
         self.replication.metrics.operation_ended("repair", "ok")
 
-    def _failed(self, failure: Failure) -> None:
+    def _on_failure(self, failure: Failure) -> None:
         self._in_flight -= 1
         failure.trap(DynamoError)
         self.replication.metrics.operation_ended("repair", "failed")

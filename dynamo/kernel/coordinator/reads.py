@@ -23,24 +23,24 @@ from dynamo.errors import Corrupt, NotReady, PeerUnreachable, QuorumNotMet
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replication import WRITE_HEDGE_DELAY_S, ReplicationContext
 from dynamo.kernel.model.record import EMPTY, Record, RecordId, Version
-from dynamo.kernel.quorum.counting import NOBODY, ReadTally, Verdict
-from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.quorum.counting import NO_NODES, ReadTally, Verdict
+from dynamo.kernel.quorum.poll import ScatterGather
 from dynamo.kernel.quorum.retry_budget import INTERVAL_MIN_S
 from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.ring.preference_list import PreferenceList
-from dynamo.kernel.storage.records.record_reader import BegunRead
+from dynamo.kernel.storage.records.record_reader import PrefetchedRead
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
 
-PATIENCE_S = 1.0
+OWNER_TIMEOUT_S = 1.0
 """Seconds that a read waits for an unresponsive owner before fallbacks count in its place."""
-SLOPPY_READ_S = 2.0
+SLOPPY_READ_TIMEOUT_S = 2.0
 """Timeout in seconds for the read that precedes a sloppy-quorum write."""
 
 log = make_logger()
 
 
-class ReplicaAnswers(msgspec.Struct, frozen=True):
+class ReplicaResponses(msgspec.Struct, frozen=True):
     record: Record
     """The merge of all replicas' records."""
     replicas: tuple[str, ...]
@@ -57,7 +57,7 @@ class ReadCoordinator:
 
     async def read(
         self, bucket_id: bytes, key: bytes, quorum: QuorumOptions, full: bool, brief: bool = False
-    ) -> ReplicaAnswers:
+    ) -> ReplicaResponses:
         """Read a key from R replicas and merge their records. Raises `QuorumNotMet`.
 
         `full` includes the content of live versions. `brief` allows omitting chunk lists, unless
@@ -76,8 +76,8 @@ class ReadCoordinator:
                     responses.record,
                     responses.records,
                     quorum,
-                    others=read.without_answer(),
-                    wanted=Record.siblings,
+                    spare_nodes=read.silent_replicas(),
+                    select_versions=Record.siblings,
                 )
                 are_equal = responses.are_equal and record.has_same_versions(responses.record)
                 return msgspec.structs.replace(responses, record=record, are_equal=are_equal)
@@ -91,7 +91,7 @@ class ReadCoordinator:
 
     async def read_versions(
         self, bucket_id: bytes, key: bytes, quorum: QuorumOptions
-    ) -> ReplicaAnswers:
+    ) -> ReplicaResponses:
         """Read a key's metadata before a retried write, and return all timely responses.
 
         Only a strict quorum raises `QuorumNotMet`.
@@ -99,7 +99,7 @@ class ReadCoordinator:
         read = await self._read_for_write(bucket_id, key, quorum)
         return read.result(needs_quorum=quorum.strict)
 
-    async def read_shown(self, bucket_id: bytes, key: bytes, quorum: QuorumOptions) -> Record:
+    async def read_visible(self, bucket_id: bytes, key: bytes, quorum: QuorumOptions) -> Record:
         """Read the metadata of the versions that a delete without a context must remove.
 
         A single replica might have missed the last write. Without R responses, return `EMPTY`, or
@@ -115,13 +115,13 @@ class ReadCoordinator:
     ) -> QuorumRead:
         """Run the read that precedes a write, with a shorter timeout if the quorum is sloppy."""
         if not quorum.strict:
-            quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, SLOPPY_READ_S))
+            quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, SLOPPY_READ_TIMEOUT_S))
         read = QuorumRead(self.replication, bucket_id, key, quorum, with_bytes=False, replaces=True)
         await read.start()
         return await read.repeat_while_blocked() if read.is_blocked and quorum.strict else read
 
 
-class QuorumRead(Poll[str, peer_messages.ReadReply]):
+class QuorumRead(ScatterGather[str, peer_messages.ReadReply]):
     """The state of one quorum read, which ends once R responses count or no longer can.
 
     Without `with_bytes`, only metadata is read. See `peer_messages.Read` for `replaces` and
@@ -144,8 +144,8 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         brief: bool = False,
     ) -> None:
         # A hedge must not readily let temporary replicas, which may lack the file, outrun owners.
-        timer = replication.write_timer if quorum.n > quorum.kept else replication.read_timer
-        Poll.__init__(self, replication.clock, timer)
+        timer = replication.write_timer if quorum.n > quorum.permanent_n else replication.read_timer
+        ScatterGather.__init__(self, replication.clock, timer)
         self._replication = replication
         self._record_id = (bucket_id, key)
         self._quorum = quorum
@@ -154,36 +154,36 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         preference = replication.preferences.preference_list(
             bucket_id, key, quorum.n, quorum.strict
         )
-        self._order = names = self._cheapest_first(preference)
-        self._down: list[str] = []
+        self._candidates = names = self._rank_replicas(preference)
+        self._down_owners: list[str] = []
         """Owners believed to be down, which are queried as a last resort."""
-        fallbacks = NOBODY
-        self._at_once = quorum.r
+        fallbacks = NO_NODES
+        self._initial_count = quorum.r
         if not preference.all_healthy:
             is_healthy = replication.view.is_healthy
             fallbacks = frozenset(t.name for t in preference.targets if t.fallback_for)
             # Stable sort: healthy owners first, fallbacks last.
             names.sort(key=lambda name: (name in fallbacks, not is_healthy(name)))
-            self._down = [owner for owner in preference.owners if owner not in names]
+            self._down_owners = [owner for owner in preference.owners if owner not in names]
             if sum(name not in fallbacks and is_healthy(name) for name in names) < quorum.r:
-                self._at_once = max(len(names), quorum.r)
-        self._all = (*names, *self._down)
+                self._initial_count = max(len(names), quorum.r)
+        self._all_replicas = (*names, *self._down_owners)
         self._with_bytes = with_bytes
-        self._have_bytes = not with_bytes
+        self._has_bytes = not with_bytes
         """True if no further replica has to send the contents."""
-        self._begun: BegunRead | None = None
+        self._prefetch: PrefetchedRead | None = None
         """The local read whose content the disk is still prefetching."""
         self._verdict: Verdict = "pending"
         self.tally = ReadTally(
             quorum.r,
-            open=self.open,
-            spare=len(self._all),
-            unasked=len(names),
+            pending=self.pending,
+            spare=len(self._all_replicas),
+            unqueried=len(names),
             fallbacks=fallbacks,
-            gone=frozenset(self._down) if self._down else NOBODY,
+            down_owners=frozenset(self._down_owners) if self._down_owners else NO_NODES,
         )
 
-    def _cheapest_first(self, preference: PreferenceList) -> list[str]:
+    def _rank_replicas(self, preference: PreferenceList) -> list[str]:
         """Order the replicas by the cost of querying them.
 
         The local replica comes first unless it is catching up. Temporary replicas
@@ -200,14 +200,14 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
             primary = next(filter(selector.is_in_own_zone, preference.names_in_ring), None)
             if primary not in selector.find_slow(names):
                 names.sort(key=lambda name: name != primary)  # The first node returns the content.
-        if temporary_owners := preference.owners[self._quorum.kept :]:
+        if temporary_owners := preference.owners[self._quorum.permanent_n :]:
             names.sort(key=temporary_owners.__contains__)
         return names
 
     def start(self) -> Deferred[None]:
         """Query the first replicas, and return a Deferred that fires when the read ends."""
-        for _ in range(self._at_once):
-            self.ask_next()
+        for _ in range(self._initial_count):
+            self.query_next()
         return self.wait(self._quorum.timeout)
 
     async def repeat_while_blocked(self) -> QuorumRead:
@@ -217,7 +217,7 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         """
         read = self
         clock = self.clock
-        deadline = min(self._until, clock.seconds() + self._quorum.timeout)
+        deadline = min(self._deadline, clock.seconds() + self._quorum.timeout)
         while read.is_blocked and clock.seconds() + 2 * INTERVAL_MIN_S < deadline:
             await self._replication.retry_budget.wait(deadline)
             read = QuorumRead(
@@ -231,42 +231,42 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
             await read.start()
         return read
 
-    def result(self, *, needs_quorum: bool = True) -> ReplicaAnswers:
+    def result(self, *, needs_quorum: bool = True) -> ReplicaResponses:
         """Return the merged responses. Raises `QuorumNotMet` if fewer than R count."""
         tally = self.tally
-        counted_names = tally.counted()
+        counted_names = tally.counted_nodes()
         if needs_quorum and self._verdict != "won":
             raise QuorumNotMet("read", len(counted_names), tally.needed, tally.fault_summary())
-        record = tally.merged(self._quorum.keeps_latest)
+        record = tally.merge_records(self._quorum.keeps_latest)
         are_equal = True
         for copy in tally.records.values():
             are_equal = are_equal and (copy is record or copy.has_same_versions(record))
-        return ReplicaAnswers(record, counted_names, dict(tally.records), are_equal)
+        return ReplicaResponses(record, counted_names, dict(tally.records), are_equal)
 
-    def without_answer(self) -> list[str]:
+    def silent_replicas(self) -> list[str]:
         """Return the candidate replicas that have not returned a record."""
-        return [name for name in self._all if name not in self.tally.records]
+        return [name for name in self._all_replicas if name not in self.tally.records]
 
-    def _ask_hint_holders(self, awaiting: tuple[str, ...]) -> None:
+    def _query_hint_holders(self, awaiting: tuple[str, ...]) -> None:
         """Query the nodes outside the preference list that hold hints for a replica.
 
         Include nodes believed to be down, since the replica's view may be more recent.
         """
         view = self._replication.view
         for name in awaiting:
-            if name not in self._all and name not in self.tally.hint_holders:
+            if name not in self._all_replicas and name not in self.tally.hint_holders:
                 self.tally.hint_holders.add(name)
                 if name == view.name:
-                    self._ask_here(name)
+                    self._query_local(name)
                 else:
-                    self._ask(name)
+                    self._query_remote(name)
 
-    def ask_next(self) -> bool:
+    def query_next(self) -> bool:
         """Query one more node, or return False if none is left.
 
         Prefer a node that holds the missing writes of a replica that has responded.
         """
-        candidates = self._order or self._down
+        candidates = self._candidates or self._down_owners
         if not candidates:
             return False
         name = candidates[0]
@@ -275,41 +275,41 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
             awaited_names = {a for names in awaiting for a in names}
             name = next((n for n in candidates if n in awaited_names), name)
         candidates.remove(name)
-        self.tally.unasked = len(self._order)
-        self.tally.spare = len(self._order) + len(self._down)
+        self.tally.unqueried = len(self._candidates)
+        self.tally.spare = len(self._candidates) + len(self._down_owners)
         view = self._replication.view
         if name == view.name:
-            self._ask_here(name)
+            self._query_local(name)
         else:
-            self._ask(name)
+            self._query_remote(name)
         return True
 
-    def _ask(self, name: str) -> None:
+    def _query_remote(self, name: str) -> None:
         # Only the first replica returns content; the others return metadata.
-        full = not self._have_bytes
-        self._have_bytes = True
+        full = not self._has_bytes
+        self._has_bytes = True
         read = peer_messages.Read(
             *self._record_id, full, self._quorum.strict, self._replaces, brief=self._brief
         )
-        self.ask(name, self._replication.view.replica(name).call(read))
+        self.track(name, self._replication.view.replica(name).call(read))
 
-    def _ask_here(self, name: str) -> None:
+    def _query_local(self, name: str) -> None:
         """Read the local replica, overlapping the disk access with remote requests if possible."""
-        full = not self._have_bytes
+        full = not self._has_bytes
         records = self._replication.records
         if full and self._quorum.r > 1 and not self._replaces:
-            prefetch = records.begin_read(*self._record_id)
+            prefetch = records.prefetch(*self._record_id)
             # A replica that is catching up must trigger its further queries immediately.
             if prefetch is not None and not self._members_awaited():
-                self._begun = prefetch
-                self._have_bytes = True
-                self.open.add(name)
+                self._prefetch = prefetch
+                self._has_bytes = True
+                self.pending.add(name)
                 return
-        self._read_here(name, full)
+        self._read_local(name, full)
 
-    def _finish_begun(self) -> None:
+    def _finish_prefetch(self) -> None:
         """Complete the prefetched local read, and count it towards the quorum."""
-        prefetch, self._begun = self._begun, None
+        prefetch, self._prefetch = self._prefetch, None
         if prefetch is None:
             return
         name = self._replication.view.name
@@ -317,50 +317,50 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
             record = prefetch.finish()
         except Corrupt:
             # A normal read finds the newer version, or reports the corruption.
-            self._read_here(name, True)
+            self._read_local(name, True)
         else:
-            self._have_bytes = bool(record.versions)
-            self.tally.add_answer(name, record)
+            self._has_bytes = bool(record.versions)
+            self.tally.add_response(name, record)
 
-    def _read_here(self, name: str, full: bool) -> None:
+    def _read_local(self, name: str, full: bool) -> None:
         try:
             outcome = self._replication.records.fetch(
-                *self._record_id, whole=full, replaces=self._replaces, brief=self._brief
+                *self._record_id, with_body=full, replaces=self._replaces, brief=self._brief
             )
         except Corrupt as error:
-            self._own_is_corrupt(str(error), name, full)
+            self._on_local_corrupt(str(error), name, full)
             return
         if isinstance(outcome, Record):
-            self._take_own(outcome, name, full)
+            self._on_local_record(outcome, name, full)
             return
-        self._have_bytes = True
-        self.open.add(name)
-        outcome.addBoth(self._loaded, name, full).addErrback(_not_loaded)
+        self._has_bytes = True
+        self.pending.add(name)
+        outcome.addBoth(self._on_local_loaded, name, full).addErrback(_log_load_failure)
 
-    def _loaded(self, outcome: Record | Failure, name: str, full: bool) -> None:
+    def _on_local_loaded(self, outcome: Record | Failure, name: str, full: bool) -> None:
         if isinstance(outcome, Failure):
             outcome.trap(Corrupt)
         if self.is_over:
             return
         if isinstance(outcome, Failure):
-            self._own_is_corrupt(str(outcome.value), name, full)
+            self._on_local_corrupt(str(outcome.value), name, full)
         else:
-            self._take_own(outcome, name, full)
-        self.go_on()
+            self._on_local_record(outcome, name, full)
+        self.advance()
 
-    def _own_is_corrupt(self, reason: str, name: str, full: bool) -> None:
+    def _on_local_corrupt(self, reason: str, name: str, full: bool) -> None:
         self.tally.add_fault(name, reason)
-        self._have_bytes = self._have_bytes and not full
+        self._has_bytes = self._has_bytes and not full
         if name not in self.tally.hint_holders:
-            self.ask_next()
+            self.query_next()
 
-    def _take_own(self, record: Record, name: str, full: bool) -> None:
+    def _on_local_record(self, record: Record, name: str, full: bool) -> None:
         if full:
-            self._have_bytes = bool(record.versions)
+            self._has_bytes = bool(record.versions)
         awaiting = self._members_awaited()
-        self.tally.add_answer(name, record, awaiting)
+        self.tally.add_response(name, record, awaiting)
         if awaiting:
-            self._ask_hint_holders(awaiting)
+            self._query_hint_holders(awaiting)
 
     def _members_awaited(self) -> tuple[str, ...]:
         return self._replication.read_dependencies.members_awaited(
@@ -368,50 +368,50 @@ class QuorumRead(Poll[str, peer_messages.ReadReply]):
         )
 
     def on_response(self, name: str, response: peer_messages.ReadReply) -> None:
-        if self._begun is not None:
-            self._finish_begun()
+        if self._prefetch is not None:
+            self._finish_prefetch()
         self._replication.metrics.operation_ended("read", "ok")
-        self.tally.add_answer(name, response.record, response.awaiting)
+        self.tally.add_response(name, response.record, response.awaiting)
         if response.awaiting and not self.is_over:
-            self._ask_hint_holders(response.awaiting)
+            self._query_hint_holders(response.awaiting)
 
     def on_error(self, name: str, error: BaseException) -> None:
-        self._finish_begun()
+        self._finish_prefetch()
         self._replication.metrics.operation_ended("read", "failed")
         self.tally.add_fault(name, str(error))
-        Poll.on_error(self, name, error)
+        ScatterGather.on_error(self, name, error)
 
     def finish(self) -> None:
-        self._finish_begun()  # The read may time out before any peer responds.
+        self._finish_prefetch()  # The read may time out before any peer responds.
 
     def hedge_candidates(self) -> Iterable[str]:
-        return (*self.open, *self._order[:1])
+        return (*self.pending, *self._candidates[:1])
 
     def on_hedge_timeout(self, remaining_s: float) -> float:
-        self._finish_begun()
+        self._finish_prefetch()
         if self.is_enough():
             return WRITE_HEDGE_DELAY_S
         self._replication.metrics.operation_ended("read", "late")
-        self.tally.patient = remaining_s > self._quorum.timeout - PATIENCE_S
+        self.tally.awaits_owners = remaining_s > self._quorum.timeout - OWNER_TIMEOUT_S
         # With no node left to query, time and the members' health can still decide the read.
-        return min(Poll.on_hedge_timeout(self, remaining_s), WRITE_HEDGE_DELAY_S)
+        return min(ScatterGather.on_hedge_timeout(self, remaining_s), WRITE_HEDGE_DELAY_S)
 
     def is_enough(self) -> bool:
         self._verdict = self.tally.verdict
-        if self._verdict == "lost" or (self._verdict == "pending" and not self.tally.patient):
-            self.is_blocked = self.tally.is_blocked_by(self._unreachable())
+        if self._verdict == "lost" or (self._verdict == "pending" and not self.tally.awaits_owners):
+            self.is_blocked = self.tally.is_blocked_by(self._find_unreachable())
         return self._verdict != "pending" or self.is_blocked
 
-    def _unreachable(self) -> set[str]:
+    def _find_unreachable(self) -> set[str]:
         """Return the nodes that this read failed to reach, or that are pending and believed
         down."""
         view = self._replication.view
         errors = self.errors.items()
         failed_names = {name for name, e in errors if isinstance(e, PeerUnreachable | NotReady)}
-        return failed_names.union(name for name in self.open if not may_be_up(view, name))
+        return failed_names.union(name for name in self.pending if not may_be_up(view, name))
 
 
-def _not_loaded(failure: Failure) -> None:
+def _log_load_failure(failure: Failure) -> None:
     log.failure(
         "Internal error while reading the local replica. The request may time out",
         failure=failure,
@@ -425,28 +425,28 @@ async def fetch_contents(
     copies: Mapping[str, Record],
     quorum: QuorumOptions,
     *,
-    others: Sequence[str] = (),
-    wanted: Callable[[Record], Iterable[Version]] = lambda record: record.versions,
+    spare_nodes: Sequence[str] = (),
+    select_versions: Callable[[Record], Iterable[Version]] = lambda record: record.versions,
 ) -> Record:
     """Fetch the missing content of `select_versions(record)`. Raises `QuorumNotMet`.
 
     `record` is the merge of `copies`. Those nodes are tried first, then `spare_nodes`. A version
     that was superseded in the meantime is replaced by its successor.
     """
-    names = [*replication.selector.rank(copies), *others]
+    names = [*replication.selector.rank(copies), *spare_nodes]
     deadline = replication.clock.seconds() + quorum.timeout
-    while missing_ids := {v.id for v in wanted(record) if v.stripped}:
-        names = [n for n in names if n not in copies or _has_any(copies[n], missing_ids)]
-        request = replication.inquire(names, peer_messages.Read(*record_id, True))
+    while missing_ids := {v.id for v in select_versions(record) if v.stripped}:
+        names = [n for n in names if n not in copies or _has_any_version(copies[n], missing_ids)]
+        request = replication.hedged_request(names, peer_messages.Read(*record_id, True))
         await request.start(deadline - replication.clock.seconds())
-        if not request.answers:
+        if not request.responses:
             reason = str(request.error or "no replica could send the file's bytes")
             raise QuorumNotMet("read", 0, 1, reason)
-        for name, reply in request.answers.items():
+        for name, reply in request.responses.items():
             names.remove(name)
             record = record.merge(reply.record, latest=quorum.keeps_latest)
     return record.newest() if quorum.keeps_latest else record
 
 
-def _has_any(record: Record, version_ids: set[str]) -> bool:
+def _has_any_version(record: Record, version_ids: set[str]) -> bool:
     return any(version.id in version_ids for version in record.versions)

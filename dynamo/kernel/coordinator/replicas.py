@@ -15,7 +15,7 @@ from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotals
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions, max_replicas, resolve_options
 from dynamo.kernel.coordinator.read_repair import ReadRepair
-from dynamo.kernel.coordinator.reads import ReplicaAnswers
+from dynamo.kernel.coordinator.reads import ReplicaResponses
 from dynamo.kernel.coordinator.requests import Attempt, ReadResult, RequestOptions, WriteResult
 from dynamo.kernel.coordinator.scans import MergedScan, Scanner
 from dynamo.kernel.coordinator.write_back import WriteBack
@@ -62,14 +62,14 @@ class Replicas:
     def require_joined(self) -> None:
         """Raise `NotReady` if this node has not joined its cluster yet."""
         if not self.view.joined:
-            raise NotReady(self.view.why_not_joined())
+            raise NotReady(self.view.not_joined_reason())
 
     def find_bucket(self, name: str) -> Awaitable[Bucket]:
         """Look up a bucket by name. Raise `NotReady` if this node has not joined its cluster."""
         self.require_joined()
         return self.buckets.find(name)
 
-    def latest_of(self, bucket: Bucket) -> Bucket:
+    def refresh_bucket(self, bucket: Bucket) -> Bucket:
         """Return the newest locally known state of `bucket`, unless it was deleted or recreated."""
         local_state = self.buckets.table.get(bucket.name)
         return (
@@ -104,9 +104,7 @@ class Replicas:
                 bucket.bucket_id, encoded_key, quorum, True, options.brief
             )
             if not responses.are_equal or self.view.second_ring is not None:
-                await self._bring_up_to_date(
-                    (bucket.bucket_id, encoded_key), responses, quorum, epoch
-                )
+                await self._repair_owners((bucket.bucket_id, encoded_key), responses, quorum, epoch)
         finally:
             self.in_flight.leave(epoch)
         return ReadResult(
@@ -119,15 +117,17 @@ class Replicas:
             version_id=version_id,
         )
 
-    async def _bring_up_to_date(
-        self, record_id: RecordId, responses: ReplicaAnswers, quorum: QuorumOptions, epoch: int
+    async def _repair_owners(
+        self, record_id: RecordId, responses: ReplicaResponses, quorum: QuorumOptions, epoch: int
     ) -> None:
         """Send the merged result of a read to stale owners."""
         record = responses.record
         copies = responses.records
         updated_names = tuple[str, ...]()
         if quorum.is_exact:
-            updated_names = await self.write_back.confirm(record_id, record, copies, quorum, epoch)
+            updated_names = await self.write_back.ensure_majority(
+                record_id, record, copies, quorum, epoch
+            )
         if not all(
             name in updated_names or c.has_same_versions(record) for name, c in copies.items()
         ):

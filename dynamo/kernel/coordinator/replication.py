@@ -22,7 +22,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from dynamo.errors import DynamoError, MissingChunks, PeerUnreachable, QuorumNotMet, StorageFull
-from dynamo.kernel.coordinator.bodies.chunk_fan_out import STRAGGLE_S, ChunkFanOut
+from dynamo.kernel.coordinator.bodies.chunk_fan_out import STRAGGLER_WAIT_S, ChunkFanOut
 from dynamo.kernel.coordinator.issuer_affinity import IssuerAffinity
 from dynamo.kernel.coordinator.preference_cache import PreferenceCache
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
@@ -35,7 +35,7 @@ from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.quorum.counting import WriteTally
 from dynamo.kernel.quorum.hedging import JITTER_S, HedgeTimer, overdue_after_s
 from dynamo.kernel.quorum.latency import DELAY_MAX_S, DISK_COST, LOOKUP_COST
-from dynamo.kernel.quorum.poll import HedgedRequest, Poll
+from dynamo.kernel.quorum.poll import HedgedRequest, ScatterGather
 from dynamo.kernel.quorum.retry_budget import RetryBudget
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.transfer import deliver_record, notify_with_retries
@@ -85,7 +85,7 @@ class ReplicationContext:
         )
         self.retry_budget = RetryBudget(self.clock)
 
-    def inquire(
+    def hedged_request(
         self,
         names: Sequence[str],
         request: PeerRequest[Reply],
@@ -112,10 +112,10 @@ class RingWrite:
 
     def __init__(self, preference: PreferenceList, w: int) -> None:
         self.preference = preference
-        self.more_fallbacks = list(preference.more_fallbacks)
+        self.spare_fallbacks = list(preference.spare_fallbacks)
         """Healthy nodes that are still available as fallbacks."""
-        self.tally = WriteTally(min(w, len(preference.owners)), spare=len(self.more_fallbacks))
-        self.hinted: set[str] = set()
+        self.tally = WriteTally(min(w, len(preference.owners)), spare=len(self.spare_fallbacks))
+        self.hinted_owners: set[str] = set()
         """Owners for which a hint has been stored or requested."""
         self.replaced_by: dict[str, str] = {}
         """The most recently chosen fallback for each unavailable owner."""
@@ -130,14 +130,14 @@ class RingWrite:
 
     def take_fallback(self, owner: str) -> Target:
         """Assign the next available fallback to `owner`, and return it."""
-        fallback = self.more_fallbacks.pop(0)
-        self.tally.spare = len(self.more_fallbacks)
+        fallback = self.spare_fallbacks.pop(0)
+        self.tally.spare = len(self.spare_fallbacks)
         self.replace(owner, fallback)
         self.tally.add_request(fallback)
         return Target(fallback, owner)
 
 
-class ReplicaFanOut(Poll[Target, MergeReply]):
+class ReplicaFanOut(ScatterGather[Target, MergeReply]):
     """Sends one record to all its replicas and counts their acknowledgements.
 
     `outcome` fires when each ring has W acknowledgements, and fails on timeout or once the quorum
@@ -160,26 +160,26 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         preference: PreferenceList,
         epoch: int,
     ) -> None:
-        Poll.__init__(self, replication.clock, replication.fallback_timer)
+        ScatterGather.__init__(self, replication.clock, replication.fallback_timer)
         self._replication = replication
         self._record_id = record_id
         self._quorum = quorum
         self.timeout_s = quorum.timeout
-        self._since = replication.in_flight.enter(epoch)
+        self._epoch = replication.in_flight.enter(epoch)
         self._rings = [RingWrite(preference, quorum.w)]
         if preference.second_ring is not None:
             self._rings.append(RingWrite(preference.second_ring, quorum.w))
         self._counted_by: dict[Target, list[RingWrite]] = {}
         """For each target, the rings whose quorum its acknowledgement counts towards."""
-        self._unhinted: list[str] = []
+        self._unhinted_owners: list[str] = []
         """Owners that need a hint as soon as any node has the record."""
-        self._unsupplied: dict[Target, Merge] = {}
+        self._missing_chunks: dict[Target, Merge] = {}
         """Targets that lacked chunks at a time when the quorum did not depend on them."""
         self._is_stored = self._was_late = False
         self.record: Record | None = None
         self.acks: dict[str, Context] = {}
         """The key's causal context on each node that acknowledged, in order of arrival."""
-        self.answered: Deferred[None] = Deferred()
+        self.outcome: Deferred[None] = Deferred()
 
     def start(self, record: Record, is_stored: bool = False) -> None:
         """Send the record to all targets.
@@ -199,10 +199,10 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
                 ring.tally.add_ack(local_name, record.context)
             for target in ring.preference.targets:
                 if target.name != local_name:
-                    ring.tally.open.add(target.name)
+                    ring.tally.pending.add(target.name)
                     self._counted_by.setdefault(target, []).append(ring)
         if len(self._rings) > 1:
-            self._give_each_node_one_role()
+            self._deduplicate_targets()
         targets = list(self._counted_by)
         if not is_stored:
             # Write locally last, because the commit thread would delay the outgoing messages.
@@ -210,10 +210,10 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         for target in targets:
             self._send(target)
         for ring in () if local_name else self._rings:
-            for owner in ring.preference.missed:
-                self._keep_hint(owner)
-        self._answer_if_decided()
-        if self.answered.called:
+            for owner in ring.preference.uncovered_owners:
+                self._store_hint(owner)
+        self._resolve_if_decided()
+        if self.outcome.called:
             self._timeline = None  # The client does not wait for the remaining replicas.
         self.begin()
 
@@ -224,12 +224,12 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
 
     def give_up(self, failure: Failure) -> None:
         """Fail a write whose record could not be created."""
-        if not self.answered.called:
-            self.answered.errback(failure)
-        if not self.open:
+        if not self.outcome.called:
+            self.outcome.errback(failure)
+        if not self.pending:
             self.finish()
 
-    def _give_each_node_one_role(self) -> None:
+    def _deduplicate_targets(self) -> None:
         """During a ring change, send one request to a node that both rings list in different roles.
 
         If it is both an owner and a fallback, it stores as an owner, and another node stores the
@@ -240,7 +240,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
             first_role = roles.setdefault(target.name, target)
             if first_role != target:
                 self._counted_by[first_role] += self._counted_by.pop(target)
-                self._keep_hint(target.fallback_for)
+                self._store_hint(target.fallback_for)
 
     def _send(self, target: Target) -> None:
         merge = self._merge
@@ -257,7 +257,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
             if version.chunks:
                 deferred.addErrback(self._supply_chunks, target, merge)
                 break
-        self.ask(target, deferred)
+        self.track(target, deferred)
 
     def _supply_chunks(self, failure: Failure, target: Target, merge: Merge) -> Any:
         """Handle `MissingChunks` by resending the record with the chunks that the target lacks.
@@ -267,17 +267,17 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         """
         failure.trap(MissingChunks)
         if len(self._rings) == 1 and not self._rings[0].tally.depends_on(target.name):
-            self._unsupplied[target] = merge
+            self._missing_chunks[target] = merge
             return failure
         return self._deliver(target, merge)
 
-    def _supply_another(self) -> None:
+    def _supply_next_target(self) -> None:
         """Retry a target that lacked chunks, because the others have failed or are slow."""
-        if self._unsupplied and not self.answered.called:
-            target = next(iter(self._unsupplied))
+        if self._missing_chunks and not self.outcome.called:
+            target = next(iter(self._missing_chunks))
             self._counted_by[target] = [self._rings[0]]
             self._rings[0].tally.add_request(target.name)
-            self.ask(target, self._deliver(target, self._unsupplied.pop(target)))
+            self.track(target, self._deliver(target, self._missing_chunks.pop(target)))
 
     def _deliver(self, target: Target, merge: Merge) -> Deferred[MergeReply]:
         view = self._replication.view
@@ -287,98 +287,98 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
     def on_response(self, target: Target, response: MergeReply) -> None:
         context = self._merge.record.context
         rings = self._counted_by.pop(target)
-        if response.context != context and not _covers(response.context, context):
+        if response.context != context and not _dominates(response.context, context):
             self._fail_as_deleted(target, rings)
             return
         self._replication.metrics.operation_ended("write", "ok")
         self.acks[target.name] = response.context
         for ring in rings:
             if target.fallback_for:
-                ring.hinted.add(target.fallback_for)
+                ring.hinted_owners.add(target.fallback_for)
             ring.tally.add_ack(target.name, response.context)
-        while self._unhinted:
-            self._keep_hint(self._unhinted.pop())
-        if not self.answered.called:
-            self._answer_if_decided()
+        while self._unhinted_owners:
+            self._store_hint(self._unhinted_owners.pop())
+        if not self.outcome.called:
+            self._resolve_if_decided()
 
     def _fail_as_deleted(self, target: Target, rings: list[RingWrite]) -> None:
         """Fail the write because a replica reports that the bucket has been deleted."""
         reason = "the bucket was deleted, and possibly recreated"
         for ring in rings:
             ring.tally.add_fault(target.name, reason)
-        if self.answered.called:
+        if self.outcome.called:
             # The write was acknowledged, and may belong in a recreated bucket. Hinted handoff
             # decides that (`dynamo.kernel.model.isolated_writes`).
-            self._keep_hint(target.fallback_for or target.name)
+            self._store_hint(target.fallback_for or target.name)
         else:
-            self.answered.errback(QuorumNotMet("write", 0, self._quorum.w, reason))
+            self.outcome.errback(QuorumNotMet("write", 0, self._quorum.w, reason))
 
     def on_error(self, target: Target, error: BaseException) -> None:
         self._replication.metrics.operation_ended("write", "failed")
         self.errors[target] = error
         for ring in self._counted_by.pop(target):
             ring.tally.add_fault(target.name, str(error))
-            self._stand_in_for(target.fallback_for or target.name, ring)
+            self._hand_off(target.fallback_for or target.name, ring)
         if self._rings[0].tally.verdict == "lost":
-            self._supply_another()
-        self._answer_if_decided()
+            self._supply_next_target()
+        self._resolve_if_decided()
 
     def hedge_candidates(self) -> Iterable[str]:
         # Once the client has its response, a straggler may take as long as it usually does.
-        if self.answered.called:
-            return Poll.hedge_candidates(self)
+        if self.outcome.called:
+            return ScatterGather.hedge_candidates(self)
         return self._rings[0].preference.names
 
     def on_hedge_timeout(self, remaining_s: float) -> float:
         """At the first timeout, add fallbacks for slow owners. At the second, fail the write."""
         if self._was_late:
-            self._answer_if_decided(is_late=True)
+            self._resolve_if_decided(is_late=True)
             return inf
-        if self._has_stragglers and self.answered.called and self.waited_s < STRAGGLE_S:
-            return STRAGGLE_S  # A hint would make a second transfer race against the first.
+        if self._has_stragglers and self.outcome.called and self.waited_s < STRAGGLER_WAIT_S:
+            return STRAGGLER_WAIT_S  # A hint would make a second transfer race against the first.
         self._was_late = True
         for ring in self._rings:
             for target in ring.preference.targets:
-                if target.name in ring.tally.open and not target.fallback_for:
+                if target.name in ring.tally.pending and not target.fallback_for:
                     self._replication.metrics.operation_ended("write", "late")
-                    self._stand_in_for(target.name, ring, is_late=True)
-        self._supply_another()
-        return inf if self.answered.called else max(self._quorum.timeout - self.waited_s, 0)
+                    self._hand_off(target.name, ring, is_late=True)
+        self._supply_next_target()
+        return inf if self.outcome.called else max(self._quorum.timeout - self.waited_s, 0)
 
     def finish(self) -> None:
-        if not self.answered.called:
-            self._answer_if_decided(is_late=True)
-        if self._unhinted:
+        if not self.outcome.called:
+            self._resolve_if_decided(is_late=True)
+        if self._unhinted_owners:
             # No node acknowledged, but an unresponsive one may have stored the record.
             silent_nodes = [
                 target.name
                 for target, error in self.errors.items()
                 if isinstance(error, PeerUnreachable) and error.sent
             ]
-            self._ask_for_hints_later(silent_nodes, self._unhinted)
+            self._request_hints_later(silent_nodes, self._unhinted_owners)
         if self._affinity is not None:
             self._affinity.leave(self._record_id)
-        self._replication.in_flight.leave(self._since)
+        self._replication.in_flight.leave(self._epoch)
 
-    def _stand_in_for(self, owner: str, ring: RingWrite, *, is_late: bool = False) -> None:
+    def _hand_off(self, owner: str, ring: RingWrite, *, is_late: bool = False) -> None:
         """Send the record to a fallback, or store a hint, for an owner that has not acknowledged.
 
         If a fallback request is already pending, add another only after a timeout (`is_late`).
         """
-        if owner in ring.hinted:
+        if owner in ring.hinted_owners:
             return
-        if ring.replaced_by.get(owner) in ring.tally.open and not is_late:
+        if ring.replaced_by.get(owner) in ring.tally.pending and not is_late:
             return
-        if ring.more_fallbacks and not self._quorum.strict:
+        if ring.spare_fallbacks and not self._quorum.strict:
             fallback = ring.take_fallback(owner)
             self._counted_by.setdefault(fallback, []).append(ring)
-            if fallback not in self.open:  # The other ring may have chosen the same one.
+            if fallback not in self.pending:  # The other ring may have chosen the same one.
                 self._send(fallback)
             return
-        ring.hinted.add(owner)
-        self._keep_hint(owner)
+        ring.hinted_owners.add(owner)
+        self._store_hint(owner)
 
-    def _keep_hint(self, owner: str) -> None:
+    def _store_hint(self, owner: str) -> None:
         """Store a hint for `owner`: locally if the record is here, else on a node that has it."""
         replication = self._replication
         if self._is_stored:
@@ -386,17 +386,17 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
             local_store = replication.records.store_hint(
                 owner, *self._record_id, is_delete=is_delete
             )
-            local_store.addErrback(self._not_hinted, owner)
+            local_store.addErrback(self._on_hint_failure, owner)
         elif not self.acks:
-            self._unhinted.append(owner)
+            self._unhinted_owners.append(owner)
         elif owner not in self.acks:
-            replication.in_flight.enter(self._since)
-            remote_store = Deferred.fromCoroutine(self._ask_for_hint(owner))
-            remote_store.addErrback(self._not_hinted, owner)
-            remote_store.addBoth(lambda _: replication.in_flight.leave(self._since))
+            replication.in_flight.enter(self._epoch)
+            remote_store = Deferred.fromCoroutine(self._request_hint(owner))
+            remote_store.addErrback(self._on_hint_failure, owner)
+            remote_store.addBoth(lambda _: replication.in_flight.leave(self._epoch))
 
-    def _not_hinted(self, failure: Failure, owner: str) -> None:
-        self._replication.records.hints.unstored += 1
+    def _on_hint_failure(self, failure: Failure, owner: str) -> None:
+        self._replication.records.hints.failed_stores += 1
         log.error(
             "{owner} missed a write, and no node could store a hint for it: {why}. Anti-entropy "
             "will copy the write to {owner} later.",
@@ -404,7 +404,7 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
             why=failure.getErrorMessage(),
         )
 
-    async def _ask_for_hint(self, owner: str) -> None:
+    async def _request_hint(self, owner: str) -> None:
         """Try the nodes that acknowledged the write in turn, until one stores a hint for
         `owner`."""
         merge = msgspec.structs.replace(self._merge, hint_for=owner)
@@ -417,9 +417,9 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
                 error = peer_error
         if not isinstance(error, PeerUnreachable):
             raise error or QuorumNotMet("hint", 0, 1)
-        self._ask_for_hints_later(self.acks, [owner])
+        self._request_hints_later(self.acks, [owner])
 
-    def _ask_for_hints_later(self, names: Iterable[str], owners: list[str]) -> None:
+    def _request_hints_later(self, names: Iterable[str], owners: list[str]) -> None:
         """Keep asking currently unreachable nodes to store hints for `owners`.
 
         The request carries no record, so a late delivery cannot apply a write that failed.
@@ -429,27 +429,27 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         for name in dict.fromkeys(names):
             for owner in dict.fromkeys(owners):
                 if owner != name:
-                    self._replication.records.hints.unstored += 1
+                    self._replication.records.hints.failed_stores += 1
                     merge = msgspec.structs.replace(self._merge, record=EMPTY, hint_for=owner)
                     notify_with_retries(view.replica(name), merge, clock)
 
-    def _answer_if_decided(self, *, is_late: bool = False) -> None:
+    def _resolve_if_decided(self, *, is_late: bool = False) -> None:
         """Fire `outcome` if the write has succeeded, can no longer succeed, or `is_late`."""
-        if self.answered.called:
+        if self.outcome.called:
             return
         is_won = True
         for ring in self._rings:
             verdict = ring.tally.verdict
             if verdict == "lost" or (is_late and verdict == "pending"):
                 self.release_request()
-                self.answered.errback(self._error_of(ring.tally))
+                self.outcome.errback(self._quorum_error(ring.tally))
                 return
             is_won = is_won and verdict == "won"
         if is_won:
             self.release_request()
-            self.answered.callback(None)
+            self.outcome.callback(None)
 
-    def _error_of(self, tally: WriteTally) -> DynamoError:
+    def _quorum_error(self, tally: WriteTally) -> DynamoError:
         """Return the client's error for a ring that missed its write quorum."""
         if any(isinstance(error, StorageFull) for error in self.errors.values()):
             return StorageFull(
@@ -458,6 +458,6 @@ class ReplicaFanOut(Poll[Target, MergeReply]):
         return QuorumNotMet("write", len(tally.acks), tally.needed, tally.fault_summary())
 
 
-def _covers(context: Context, other: Context) -> bool:
+def _dominates(context: Context, other: Context) -> bool:
     """Return True if the version vector `context` dominates or equals `other`."""
     return all(context.get(actor, 0) >= n for actor, n in other.items())

@@ -8,7 +8,7 @@ from typing import Literal
 import attrs
 import msgspec
 
-from dynamo.errors import Replaced
+from dynamo.errors import ResultReplaced
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import Documents
 from dynamo.kernel.model.record import Context, Record, Version
@@ -142,10 +142,10 @@ class Attempt(msgspec.Struct, frozen=True):
     """True if the client marks this as a retry. Many clients set neither this nor `first`."""
     accepts_replaced: bool = False
     """True if a retry succeeds even though its first attempt has been overwritten. A client that
-    does not know of its load balancer's retries would take `Replaced` for a failure."""
+    does not know of its load balancer's retries would take `ResultReplaced` for a failure."""
 
 
 def report_replaced(attempt: Attempt | None) -> None:
-    """Raise `Replaced` for a retry whose result was overwritten, unless it accepts that."""
+    """Raise `ResultReplaced` for a retry whose result was overwritten, unless it accepts that."""
     if attempt is None or not attempt.accepts_replaced:
-        raise Replaced
+        raise ResultReplaced

@@ -37,15 +37,15 @@ from dynamo.kernel.ring.preference_list import covering_nodes
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import PeerRequest
 
-FETCH = 128
+FETCH_KEYS = 128
 """Keys fetched from a node at a time, after the first request."""
-MARGIN = 3
+MARGIN_SIGMAS = 3
 """Standard deviations added to a member's expected part of a page, so that refetches are rare."""
-MERGED_AT_ONCE = 1024
+MERGE_BATCH = 1024
 """Records merged before yielding to the reactor."""
 FETCH_TIMEOUT_S = 2.0
 """Timeout of one fetch, after which the listing restarts without that node. Load extends it."""
-READS_AT_ONCE = 32
+READ_CONCURRENCY = 32
 """Concurrency of one listing's quorum reads of corrupt records."""
 
 RETRY_FOR_S = 1.0
@@ -81,8 +81,8 @@ class Scanner:
         if (
             not first_request.file and b"\0" not in first_request.prefix
         ):  # Otherwise one partition has all keys.
-            expected_keys = limit * quorum.listed / max(len(self.view.ring.members), 1)
-            limit = min(limit, ceil(expected_keys + MARGIN * sqrt(expected_keys)) + 1)
+            expected_keys = limit * quorum.listing_n / max(len(self.view.ring.members), 1)
+            limit = min(limit, ceil(expected_keys + MARGIN_SIGMAS * sqrt(expected_keys)) + 1)
         first_request = msgspec.structs.replace(first_request, limit=limit, marks_corrupt=True)
         read_quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, FETCH_TIMEOUT_S))
 
@@ -94,7 +94,7 @@ class Scanner:
         started_at = self.clock.seconds()
         retry_for_s = min(quorum.timeout, RETRY_FOR_S)
         while True:
-            nodes = self._cover(quorum, frozenset(avoided_nodes), first_request)
+            nodes = self._find_cover(quorum, frozenset(avoided_nodes), first_request)
             if nodes is None:
                 if not avoided_nodes or self.clock.seconds() >= started_at + retry_for_s:
                     names = ", ".join(sorted(avoided_nodes))
@@ -107,7 +107,7 @@ class Scanner:
                 hint_holders.clear()
                 continue
             hint_nodes = tuple(sorted(hint_holders - avoided_nodes - set(nodes)))
-            scans = self._scans(quorum, nodes, hint_nodes, first_request)
+            scans = self._make_scans(quorum, nodes, hint_nodes, first_request)
             try:
                 return await consume(
                     MergedScan(self.view, self.clock, quorum, first_request, scans, read_record)
@@ -125,7 +125,7 @@ class Scanner:
                     retry_for_s = quorum.timeout
                 hint_holders |= pending_hints.names
 
-    def _cover(
+    def _find_cover(
         self,
         quorum: QuorumOptions,
         avoided_nodes: frozenset[str],
@@ -142,16 +142,16 @@ class Scanner:
         if first_request.file:
             rankings = [ring.ranking(ring.partition(first_request.bucket_id, first_request.prefix))]
             if not avoided_nodes:  # Fast path.
-                owners = [*filter(view.is_healthy, rankings[0][: quorum.listed])]
+                owners = [*filter(view.is_healthy, rankings[0][: quorum.listing_n])]
                 if len(owners) >= quorum.r:
                     return tuple(selector.rank(owners)[: quorum.r])
         names = [m.name for m in ring.members]
         healthy = frozenset([name for name in names if view.is_healthy(name)])
-        live = healthy.union([name for name in names if view.is_doubtful(name)]) - avoided_nodes
+        live = healthy.union([name for name in names if view.is_suspected(name)]) - avoided_nodes
         failed = healthy & avoided_nodes
         healthy = healthy - avoided_nodes
         if rankings:
-            return self._choose(quorum, rankings, healthy, healthy, live, failed)
+            return self._compute_cover(quorum, rankings, healthy, healthy, live, failed)
         fast = healthy.difference(selector.find_outlier(names))
         cache_key = (
             ring.version,
@@ -159,16 +159,18 @@ class Scanner:
             healthy,
             live,
             failed,
-            quorum.listed,
+            quorum.listing_n,
             quorum.r,
             quorum.strict,
         )
         if cache_key not in self._covers:
             rankings = [ring.ranking(p) for p in range(ring.partitions)]
-            self._covers[cache_key] = self._choose(quorum, rankings, fast, healthy, live, failed)
+            self._covers[cache_key] = self._compute_cover(
+                quorum, rankings, fast, healthy, live, failed
+            )
         return self._covers[cache_key]
 
-    def _choose(
+    def _compute_cover(
         self,
         quorum: QuorumOptions,
         rankings: Sequence[Sequence[str]],
@@ -187,13 +189,13 @@ class Scanner:
             is_usable = names.__contains__
             local_name = self.view.name
             cover = covering_nodes(
-                rankings, quorum.listed, quorum.r, is_usable, strict, local_name, failed
+                rankings, quorum.listing_n, quorum.r, is_usable, strict, local_name, failed
             )
             if cover is not None:
                 return cover
         return None
 
-    def _scans(
+    def _make_scans(
         self,
         quorum: QuorumOptions,
         nodes: tuple[str, ...],
@@ -207,7 +209,7 @@ class Scanner:
             if first_request.full
             else first_request
         )
-        timeout_s = min(quorum.timeout, max(FETCH_TIMEOUT_S, self.view.patience_s()))
+        timeout_s = min(quorum.timeout, max(FETCH_TIMEOUT_S, self.view.silence_grace_s()))
         return [
             NodeScan(
                 self.view,
@@ -252,9 +254,9 @@ class NodeScan:
     _unfetched: deque[tuple[peer_messages.Scan, Entries]]
     """Pending requests, each paired with the already fetched entries that follow its range."""
     _timeout: float
-    _begun: bool = False
+    _has_fetched: bool = False
     entries: Entries = attrs.field(factory=deque)
-    corrupt: set[bytes] = attrs.field(factory=set)
+    corrupt_keys: set[bytes] = attrs.field(factory=set)
     """The fetched keys whose records are corrupt on the node."""
 
     @property
@@ -271,15 +273,15 @@ class NodeScan:
 
     async def fetch(self) -> None:
         """Fetch the node's next keys. Raises `_NodeUnusable` or `_HintsPending`."""
-        if self._begun:
+        if self._has_fetched:
             await deferLater(self._clock, 0)  # type: ignore[arg-type]  # Let other requests run.
-        self._begun = True
+        self._has_fetched = True
         op, following_entries = self._unfetched.popleft()
-        reply = await self.ask(op, is_long=op.page > 0)
-        self.corrupt.update(reply.corrupt)
+        reply = await self.send(op, is_long=op.page > 0)
+        self.corrupt_keys.update(reply.corrupt)
         self._buffer_reply(op, reply, following_entries)
 
-    async def ask(self, op: PeerRequest[Reply], *, is_long: bool) -> Reply:
+    async def send(self, op: PeerRequest[Reply], *, is_long: bool) -> Reply:
         """Send a request to the node. Raises `_NodeUnusable` or `_HintsPending`."""
         if is_long and self.is_local:
             # Let the requests to peers go out first, so that all nodes read concurrently.
@@ -310,7 +312,7 @@ class NodeScan:
             buffer = deque()
             start = index + 1
             requests.append(
-                (replace(op, after=key, prefix=key[:length], limit=FETCH, page=0), buffer)
+                (replace(op, after=key, prefix=key[:length], limit=FETCH_KEYS, page=0), buffer)
             )
             after = key[:length] + AFTER_ALL
         buffer.extend(entries[start:])
@@ -320,7 +322,7 @@ class NodeScan:
             # A search for the newest version of a file begins with few records. If these versions
             # were deleted, many more may be, so fetch many at a time, and without contents.
             after = buffer[-1][0] if buffer else after
-            next_request = replace(op, after=after, limit=FETCH, full=False, unlisted_max=0)
+            next_request = replace(op, after=after, limit=FETCH_KEYS, full=False, unlisted_max=0)
             requests.append((next_request, following_entries))
         self._unfetched.extendleft(reversed(requests))
 
@@ -352,11 +354,11 @@ class MergedScan:
     view: ClusterView
     clock: IReactorTime
     quorum: QuorumOptions
-    first: peer_messages.Scan
+    first_request: peer_messages.Scan
     """The initial request to each node."""
 
     scans: list[NodeScan]
-    read: Callable[[bytes], Coroutine[Any, Any, Record]]
+    read_record: Callable[[bytes], Coroutine[Any, Any, Record]]
     """Performs a quorum read of a key whose record is corrupt on a scanned node."""
 
     copies: list[tuple[bytes, Record, dict[str, Record]]] | None = None
@@ -365,7 +367,7 @@ class MergedScan:
     _quorum_reads: dict[bytes, Record | Failure] = attrs.field(factory=dict)
     """Quorum read results for corrupt keys: the latest batch of records, and all failures."""
 
-    _merged: int = 0
+    _merge_count: int = 0
     """Records merged since the scan last yielded to the reactor."""
 
     @property
@@ -374,14 +376,14 @@ class MergedScan:
 
     async def next(self) -> tuple[bytes, Record] | None:
         """Return the next key and its merged record, None at the end. Raises `QuorumNotMet`."""
-        self._merged += len(self.scans)
-        if self._merged > MERGED_AT_ONCE:
-            self._merged = 0
+        self._merge_count += len(self.scans)
+        if self._merge_count > MERGE_BATCH:
+            self._merge_count = 0
             await deferLater(self.clock, 0)  # type: ignore[arg-type]
-        if (entry := self._take_agreed()) is not None:
+        if (entry := self._take_identical()) is not None:
             return entry
         while drained_scans := [scan for scan in self.scans if scan.needs_fetch]:
-            await _on_all(drained_scans, NodeScan.fetch)
+            await _run_on_all(drained_scans, NodeScan.fetch)
         heads = [scan.entries[0][0] for scan in self.scans if scan.entries]
         if not heads:
             return None
@@ -397,7 +399,7 @@ class MergedScan:
                     record = copy
                 elif not record.has_same_versions(copy):
                     record = record.merge(copy, latest=self.quorum.keeps_latest)
-                is_corrupt = is_corrupt or key in scan.corrupt
+                is_corrupt = is_corrupt or key in scan.corrupt_keys
         if is_corrupt:
             record = await self._read_corrupt(key)
         if self.quorum.keeps_latest:
@@ -406,7 +408,7 @@ class MergedScan:
             self.copies.append((key, record, copies))
         return key, record
 
-    def _take_agreed(self) -> tuple[bytes, Record] | None:
+    def _take_identical(self) -> tuple[bytes, Record] | None:
         """Fast path: return the next entry if it is identical on all nodes, otherwise None."""
         entries = self.scans[0].entries
         if not entries or self.copies is not None or len(entries[0][1].versions) != 1:
@@ -424,9 +426,9 @@ class MergedScan:
         if key not in self._quorum_reads:
             # A damaged disk may have many of them. One after another would take too long, and all
             # at once would keep the other nodes from serving their clients.
-            corrupt_keys = set[bytes]().union(*[scan.corrupt for scan in self.scans])
-            keys = sorted([k for k in corrupt_keys if k >= key])[:READS_AT_ONCE]
-            reads = [Deferred.fromCoroutine(self.read(k)) for k in keys]
+            corrupt_keys = set[bytes]().union(*[scan.corrupt_keys for scan in self.scans])
+            keys = sorted([k for k in corrupt_keys if k >= key])[:READ_CONCURRENCY]
+            reads = [Deferred.fromCoroutine(self.read_record(k)) for k in keys]
             results = await DeferredList(reads, consumeErrors=True)
             for old_key in [
                 k for k, result in self._quorum_reads.items() if isinstance(result, Record)
@@ -453,15 +455,19 @@ class MergedScan:
 
     def skip_dead(self, last_key: bytes) -> bool:
         """Skip all keys up to `last_key`. Return True if some of them were not fetched yet."""
-        advances = [scan.skip_through(last_key, self.first.unlisted_max) for scan in self.scans]
+        advances = [
+            scan.skip_through(last_key, self.first_request.unlisted_max) for scan in self.scans
+        ]
         return any(advances)
 
-    async def ask_all(self, op: peer_messages.FindDeadRange) -> list[peer_messages.DeadRangeReply]:
+    async def query_all(
+        self, op: peer_messages.FindDeadRange
+    ) -> list[peer_messages.DeadRangeReply]:
         """Send a request to all scanned nodes. If one fails, the scan restarts without it."""
-        return await _on_all(self.scans, lambda scan: scan.ask(op, is_long=True))
+        return await _run_on_all(self.scans, lambda scan: scan.send(op, is_long=True))
 
 
-async def _on_all(
+async def _run_on_all(
     scans: Sequence[NodeScan], request: Callable[[NodeScan], Coroutine[Any, Any, T]]
 ) -> list[T]:
     """Run a request on several nodes concurrently, and raise the first error."""

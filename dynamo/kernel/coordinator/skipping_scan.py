@@ -40,49 +40,49 @@ DELETED_FILES = (DeadRule.MARKER_ON_TOP, DeadRule.ONLY_MARKERS, DeadRule.TOMBSTO
 class SkippingScan:
     """A merged scan that may omit keys which are dead by one of `rules`."""
 
-    _merged: MergedScan
+    _scan: MergedScan
     _rules: Sequence[DeadRule]
     _is_bounded: bool
     """True if the scan fails once it has searched for longer than the request's timeout."""
 
-    _file: bytes | None = None
+    _current_file: bytes | None = None
     """The file to which the last record belongs."""
 
-    _unlisted: int = 0
+    _unlisted_count: int = 0
     _threshold: int = attrs.field(factory=lambda: UNLISTED_MIN)
     _searched_s: float = 0.0
 
     def note_listed(self) -> None:
         """Record that the page has gained an entry."""
-        self._unlisted = 0
+        self._unlisted_count = 0
 
     def skip(self, prefix: bytes) -> None:
         """Skip all keys that begin with `prefix`."""
-        self._merged.skip(prefix)
+        self._scan.skip(prefix)
 
     async def next(self) -> tuple[bytes, Record] | None:
         """Return the next key and its record, None at the end. Raises `NotReady` on timeout."""
-        while (entry := await self._merged.next()) is not None:
+        while (entry := await self._scan.next()) is not None:
             key = entry[0]
             file = key.partition(b"\0")[0]
-            self._unlisted += 1
+            self._unlisted_count += 1
             position = b""
-            if self._unlisted > self._threshold and self._file not in (None, file):
+            if self._unlisted_count > self._threshold and self._current_file not in (None, file):
                 position = await self._skip_dead(position_before(file), self._rules)
-            elif self._unlisted > 2 * self._threshold:
+            elif self._unlisted_count > 2 * self._threshold:
                 position = await self._skip_dead(position_before(key), TOMBSTONES)
-            self._file = file
+            self._current_file = file
             if key > position:
                 break
         return entry
 
     async def _skip_dead(self, after: bytes, rules: Sequence[DeadRule]) -> bytes:
         """Skip the dead keys that directly follow `after`. Return the position reached."""
-        scan = self._merged
-        self._unlisted = 0
+        scan = self._scan
+        self._unlisted_count = 0
         if not all(map(self._can_search, scan.nodes)):
             return after
-        first_request = scan.first
+        first_request = scan.first_request
         end_key = first_request.prefix + AFTER_ALL
         position = after
         for rule in rules:
@@ -90,26 +90,26 @@ class SkippingScan:
                 op = FindDeadRange(
                     first_request.bucket_id, position, end_key, rule, first_request.strict
                 )
-                position = await self._find_end(op)
+                position = await self._find_range_end(op)
         has_saved = scan.skip_dead(position)
         self._threshold = UNLISTED_MIN if has_saved else min(2 * self._threshold, UNLISTED_MAX)
         return position
 
     def _can_search(self, node: str) -> bool:
-        return self._merged.view.protocol.version_of(node) >= FindDeadRange.since
+        return self._scan.view.protocol.version_of(node) >= FindDeadRange.since
 
-    async def _find_end(self, op: FindDeadRange) -> bytes:
+    async def _find_range_end(self, op: FindDeadRange) -> bytes:
         """Return the position up to which the keys are dead on all scanned nodes.
 
         Only unfinished searches count toward the timeout. The nodes cache those, so a retry gets
         further, whereas it would have to repeat all other work.
         """
-        scan = self._merged
+        scan = self._scan
         position = op.after
         needs_warm_up = self._is_bounded
         while True:
             started_at = scan.clock.seconds()
-            replies = await scan.ask_all(replace(op, after=position))
+            replies = await scan.query_all(replace(op, after=position))
             position = min(reply.last for reply in replies)
             if any(reply.done and reply.last == position for reply in replies):
                 return position
@@ -125,19 +125,19 @@ class SkippingScan:
 
     def _warm_up_others(self, op: FindDeadRange) -> None:
         """Let the other nodes search too, because a retry through another node may scan them."""
-        view = self._merged.view
-        scanned_nodes = self._merged.nodes
+        view = self._scan.view
+        scanned_nodes = self._scan.nodes
         for node in [member.name for member in view.ring.members]:
             if node not in scanned_nodes and view.is_healthy(node) and self._can_search(node):
                 Deferred.fromCoroutine(self._warm_up(node, op))
 
     async def _warm_up(self, node: str, op: FindDeadRange) -> None:
-        clock = self._merged.clock
-        deadline = clock.seconds() + self._merged.quorum.timeout
+        clock = self._scan.clock
+        deadline = clock.seconds() + self._scan.quorum.timeout
         with suppress(DynamoError, TimeoutError):
             while clock.seconds() < deadline:
                 await deferLater(clock, 0)  # type: ignore[arg-type]  # The node may be this one.
-                deferred = self._merged.view.replica(node).call(op)
+                deferred = self._scan.view.replica(node).call(op)
                 reply = await deferred.addTimeout(FETCH_TIMEOUT_S, clock)
                 if reply.done:
                     break

@@ -16,7 +16,7 @@ from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.wire.peer_messages import StampRead, StampReply
 
 
-class StampInquiry:
+class TimestampQuery:
     """A timestamp read from a majority of `owners`, which starts on construction.
 
     The dot's `issuer` counts without being queried.
@@ -30,35 +30,35 @@ class StampInquiry:
         issuer: str,
         quorum: QuorumOptions,
     ) -> None:
-        self.known = issuer
+        self.issuer = issuer
         self._is_strict = quorum.strict
         self._needed = majority(len(owners)) - (issuer in owners)
         # Break ties in name order after `issuer`, to spread the load.
         names = sorted(set(owners) - {issuer}, key=lambda name: (name < issuer, name))
         names = replication.selector.rank(names)
-        self._inquiry = replication.inquire(names, op, self._needed)
+        self._request = replication.hedged_request(names, op, self._needed)
         timeout = quorum.timeout
         if not quorum.strict:
             timeout = min(timeout, 2 * replication.optional_wait_s(names))
-        self._ended = self._inquiry.start(timeout)
+        self._finished = self._request.start(timeout)
 
     async def is_new_write(self) -> bool:
         """Return True if enough owners respond, and all are up to date and lack the write."""
-        await self._ended
-        replies = self._inquiry.answers.values()
+        await self._finished
+        replies = self._request.responses.values()
         return len(replies) >= self._needed and all(
             reply.is_current and not reply.knows_write for reply in replies
         )
 
-    async def highest(self) -> StampReply:
+    async def highest_stamp(self) -> StampReply:
         """Return the highest timestamp, and whether any owner already has this write.
 
         Without a majority, a strict quorum raises `QuorumNotMet`; a sloppy one uses what arrived.
         """
-        await self._ended
-        replies = self._inquiry.answers
+        await self._finished
+        replies = self._request.responses
         if self._is_strict and len(replies) < self._needed:
-            reason = str(self._inquiry.error or "no answer")
+            reason = str(self._request.error or "no answer")
             raise QuorumNotMet("write", len(replies), self._needed, reason)
         stamp = 0
         knows_write = False

@@ -16,7 +16,7 @@ from dynamo.kernel.model.record import Record
 
 
 @attrs.frozen
-class PlainFiles:
+class UnversionedFiles:
     """The `Files` implementation for unversioned buckets."""
 
     replicas: Replicas
@@ -27,7 +27,7 @@ class PlainFiles:
     def read(self, bucket: Bucket, key: str, options: RequestOptions) -> Awaitable[ReadResult]:
         return self.replicas.read(bucket, key, options)
 
-    async def look(
+    async def read_metadata(
         self, bucket: Bucket, key: str, quorum: QuorumOptions, write_id: bytes
     ) -> Record:
         responses = await self.replicas.reader.read(bucket.bucket_id, key.encode(), quorum, False)

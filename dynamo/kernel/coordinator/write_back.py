@@ -14,13 +14,13 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import StorageFull
 from dynamo.kernel.coordinator.bodies.uploads import INLINE_MAX
-from dynamo.kernel.coordinator.majority import MajorityInquiry
+from dynamo.kernel.coordinator.majority import MajorityRequest
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.reads import fetch_contents
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Record, RecordId
-from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.quorum.poll import ScatterGather
 from dynamo.kernel.replica.transfer import deliver_record
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.wire.peer_messages import Merge, PullAgain, PullAgainReply, Read, ReadReply
@@ -36,7 +36,7 @@ class WriteBack:
 
     replication: ReplicationContext
 
-    async def confirm(
+    async def ensure_majority(
         self,
         record_id: RecordId,
         record: Record,
@@ -52,10 +52,12 @@ class WriteBack:
             return ()  # No owner has anything older.
         view = self.replication.view
         deadline = self.replication.clock.seconds() + quorum.timeout
-        owners = self._owners(record_id, record, quorum)
+        owners = self._find_owners(record_id, record, quorum)
         keeps_latest = quorum.keeps_latest
         layout_version = view.layout.version
-        holders = [name for name, copy in copies.items() if _has_all(copy, record, keeps_latest)]
+        holders = [
+            name for name, copy in copies.items() if _has_all_versions(copy, record, keeps_latest)
+        ]
         if owners.majorities.is_met(set(holders)):
             return ()
         holders += await self._find_copies(record_id, record, owners, copies, holders, keeps_latest)
@@ -70,9 +72,9 @@ class WriteBack:
                 return Deferred.fromCoroutine(self._send_or_defer(name, merge, layout_version))
             return Deferred.fromCoroutine(deliver_record(view, view.replica(name), merge))
 
-        request = MajorityInquiry(self.replication, send, owners, epoch, done=holders)
+        request = MajorityRequest(self.replication, send, owners, epoch, counted=holders)
         await request.run("read", deadline)
-        return tuple(request.answers)
+        return tuple(request.responses)
 
     async def _send_or_defer(self, name: str, merge: Merge, layout_version: int) -> None:
         """During a ring change, replicate a majority-committed record to one of its future owners.
@@ -86,7 +88,9 @@ class WriteBack:
             if await view.replica(name).call(PullAgain(layout_version)) != PullAgainReply(True):
                 raise
 
-    def _owners(self, record_id: RecordId, record: Record, quorum: QuorumOptions) -> PreferenceList:
+    def _find_owners(
+        self, record_id: RecordId, record: Record, quorum: QuorumOptions
+    ) -> PreferenceList:
         """Return the owners in the rings that must have a record."""
         owners = self.replication.preferences.preference_list(*record_id, quorum.copies, True)
         if owners.second_ring is None or all(v.size <= INLINE_MAX for v in record.versions):
@@ -108,20 +112,20 @@ class WriteBack:
         Checking is cheaper than writing, and also works on full disks.
         """
         view = self.replication.view
-        requests = Poll[str, ReadReply](self.replication.clock)
+        requests = ScatterGather[str, ReadReply](self.replication.clock)
 
         def new_holders() -> list[str]:
-            replies = requests.answers.items()
-            return [n for n, r in replies if _has_all(r.record, record, keeps_latest)]
+            replies = requests.responses.items()
+            return [n for n, r in replies if _has_all_versions(r.record, record, keeps_latest)]
 
         slow_names = self.replication.selector.find_slow(owners.all_owners)
         for name in owners.all_owners:
             if name not in queried_names and name not in slow_names and view.is_healthy(name):
-                requests.ask(name, view.replica(name).call(Read(*record_id, False)))
+                requests.track(name, view.replica(name).call(Read(*record_id, False)))
         timeout_s = self.replication.optional_wait_s(owners.all_owners)
         await requests.wait(timeout_s, lambda: owners.majorities.is_met({*holders, *new_holders()}))
         return new_holders()
 
 
-def _has_all(copy: Record, record: Record, keeps_latest: bool) -> bool:
+def _has_all_versions(copy: Record, record: Record, keeps_latest: bool) -> bool:
     return copy.has_same_versions(record) or copy.covers(record, latest=keeps_latest)

@@ -67,13 +67,13 @@ class WriteRequest(msgspec.Struct, frozen=True):
         return self.may_be_retry or (self.draft is not None and bool(self.draft.stamp))
 
     @property
-    def write(self) -> bytes:
+    def write_id(self) -> bytes:
         """The write id. Empty for a delete without an idempotency key."""
         if self.draft is not None:
             return self.draft.write
         return b"" if self.attempt is None else self.attempt.write
 
-    def result(self, record: Record, acks: Mapping[str, Context], node: str) -> WriteResult:
+    def make_result(self, record: Record, acks: Mapping[str, Context], node: str) -> WriteResult:
         """Build the result of a write that the nodes in `acks` stored. `node` issued its dot.
 
         Raises `Replaced` if this is a retry of a write that has since been superseded.
@@ -85,7 +85,9 @@ class WriteRequest(msgspec.Struct, frozen=True):
             if version is None and not self.draft.stamp:
                 report_replaced(self.attempt)
                 # The record has forgotten the version's dot. Counter 0 matches no version.
-                version = self.draft.named(node, 0, record.replaced.get(self.write, 0)).strip()
+                version = self.draft.with_dot(
+                    node, 0, record.replaced.get(self.write_id, 0)
+                ).strip()
         return WriteResult(
             coordinator=node,
             clocks=dict(acks),
@@ -100,5 +102,8 @@ def require_reachable(preference: PreferenceList, w: int) -> None:
     for ring_preference in preference.by_ring:
         if ring_preference.count_spare(w) < 0:
             raise QuorumNotMet(
-                "write", 0, w, f"down: {', '.join(map(format_member, ring_preference.missed))}"
+                "write",
+                0,
+                w,
+                f"down: {', '.join(map(format_member, ring_preference.uncovered_owners))}",
             )

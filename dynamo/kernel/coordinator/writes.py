@@ -25,14 +25,14 @@ from msgspec.structs import replace
 from dynamo.errors import DynamoError, NotReady, Overloaded, QuorumNotMet, StorageFault, StorageFull
 from dynamo.kernel.coordinator.catch_up_reads import read_and_merge
 from dynamo.kernel.coordinator.client_disconnects import require_client
-from dynamo.kernel.coordinator.client_retries import ClientRetries, OtherAttemptStored
+from dynamo.kernel.coordinator.client_retries import OtherAttemptStored, RetryDeduplicator
 from dynamo.kernel.coordinator.issuer_affinity import IssuerAffinity, KeyInFlight
 from dynamo.kernel.coordinator.local_writes import DiskStalled, LocalWrite, LocalWrites
 from dynamo.kernel.coordinator.older_members import OlderMembers
-from dynamo.kernel.coordinator.reads import ReadCoordinator, ReplicaAnswers
+from dynamo.kernel.coordinator.reads import ReadCoordinator, ReplicaResponses
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
 from dynamo.kernel.coordinator.requests import Attempt, WriteResult
-from dynamo.kernel.coordinator.timestamp_reads import StampInquiry
+from dynamo.kernel.coordinator.timestamp_reads import TimestampQuery
 from dynamo.kernel.coordinator.write_request import WriteRequest, require_reachable
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.record import Context, Record, join_contexts
@@ -43,7 +43,7 @@ from dynamo.kernel.storage.state.dot_reservations import DotReserver
 from dynamo.kernel.wire.peer_messages import Reserve, ReserveReply, StampRead
 from dynamo.kernel.wire.protocol import RELEASE_0_6
 from dynamo.log import make_logger
-from dynamo.runtime.timeline import waiting_for
+from dynamo.runtime.timeline import track_wait
 
 FEW_WRITES = 4
 """Up to this many concurrent writes, latency is dominated by disk syncs rather than CPU."""
@@ -57,20 +57,20 @@ class WriteCoordinator:
 
     replication: ReplicationContext
     reserver: DotReserver
-    doubtful_buckets: Container[bytes] = ()
+    maybe_deleted_buckets: Container[bytes] = ()
     """Ids of buckets for which an unresolved deletion may still take effect."""
     has_feed_consumers: Callable[[bytes], bool] = lambda bucket_id: False
     """Returns True if the change feed of the bucket with this id has consumers."""
-    older: OlderMembers | None = None
+    older_members: OlderMembers | None = None
     reader: ReadCoordinator = attrs.field(init=False)
-    retries: ClientRetries = attrs.field(init=False)
+    retries: RetryDeduplicator = attrs.field(init=False)
     local_writes: LocalWrites = attrs.field(init=False)
     affinity: IssuerAffinity = attrs.field(factory=IssuerAffinity, init=False)
     writes_in_progress: int = attrs.field(default=0, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.reader = ReadCoordinator(self.replication)
-        self.retries = ClientRetries(self.replication, self.reader)
+        self.retries = RetryDeduplicator(self.replication, self.reader)
         self.local_writes = LocalWrites(self.reserver, self.replication.clock)
 
     async def write(self, request: WriteRequest) -> WriteResult:
@@ -78,8 +78,8 @@ class WriteCoordinator:
 
         Raises `QuorumNotMet`, `StorageFull`, or `Replaced` for a retry of a superseded write.
         """
-        if self.older is not None and self.older.would_damage(request):
-            await self.older.shut_out("this kind of file")
+        if self.older_members is not None and self.older_members.would_damage(request):
+            await self.older_members.exclude("this kind of file")
         replication = self.replication
         stamp = replication.stamps.tick(after=request.after)
         epoch = replication.in_flight.enter()
@@ -110,7 +110,7 @@ class QuorumWrite:
     preference: PreferenceList = attrs.field(init=False)
     issuers: list[str] = attrs.field(init=False)
     """The nodes that may issue the dot, in order of preference."""
-    timestamp_read: StampInquiry | None = None
+    timestamp_read: TimestampQuery | None = None
     key_in_flight: KeyInFlight | None = None
     """Set if the write shares its issuer with overlapping writes (`issuer_affinity`)."""
     local_error: DynamoError | None = None
@@ -134,14 +134,14 @@ class QuorumWrite:
                 return await self._commit_and_replicate()
             return await self._reserve_and_replicate()
         except OtherAttemptStored as error:
-            return await self._repeat_earlier_result(error.answers)
+            return await self._repeat_earlier_result(error.responses)
 
     # Preparation.
 
     async def _read_context(self) -> None:
         """Give a delete the context of a quorum read, so that it removes all visible versions."""
         request = self.request
-        visible_record = await self.writer.reader.read_shown(
+        visible_record = await self.writer.reader.read_visible(
             request.bucket_id, request.key, request.quorum
         )
         # A lost record has no context. Leave that case to the node that issues the dot.
@@ -149,7 +149,7 @@ class QuorumWrite:
         is_majority = visible_record.has_history() and request.quorum.r >= majority(
             request.quorum.n
         )
-        if is_majority and not visible_record.has_write(request.write):
+        if is_majority and not visible_record.has_write(request.write_id):
             self.may_be_stored = False
 
     def _select_replicas(self) -> None:
@@ -174,7 +174,7 @@ class QuorumWrite:
         names = list(preference.names_in_ring)
         if local_name not in preference.owners and names:
             self._avoid_slow_issuers(names)
-        temporary_nodes = preference.owners[self.request.quorum.kept :]
+        temporary_nodes = preference.owners[self.request.quorum.permanent_n :]
         if not preference.all_healthy:
             temporary_nodes += tuple(
                 target.name for target in preference.targets if target.fallback_for
@@ -215,11 +215,12 @@ class QuorumWrite:
         request = self.request
         replication = self.replication
         is_isolated = (
-            replication.preferences.is_isolated or request.bucket_id in self.writer.doubtful_buckets
+            replication.preferences.is_isolated
+            or request.bucket_id in self.writer.maybe_deleted_buckets
         )
         if request.draft is not None:
             if is_isolated:
-                self.request = replace(request, draft=isolated_writes.mark(request.draft))
+                self.request = replace(request, draft=isolated_writes.mark_isolated(request.draft))
         elif request.attempt is None and (
             is_isolated or self.writer.has_feed_consumers(request.bucket_id)
         ):
@@ -250,14 +251,14 @@ class QuorumWrite:
         try:
             if self.may_be_stored:
                 await self._rule_out_earlier_attempt(
-                    local_name, self.writer.retries.is_new_here(self.request)
+                    local_name, self.writer.retries.is_new_locally(self.request)
                 )
             missed_context = await self._catch_up()
             if self.request.needs_timestamp_read:
                 await self._raise_stamp(local_name)
             require_client(self.request.client_left)
             fan_out = self._submit_commit(missed_context)
-            await fan_out.answered
+            await fan_out.outcome
         except (StorageFault, Overloaded) as error:
             if fan_out is not None and fan_out.record is not None:
                 raise
@@ -274,9 +275,11 @@ class QuorumWrite:
         if not sources or (request.context is not None and not request.needs_timestamp_read):
             return {}
         keeps_latest = request.quorum.keeps_latest
-        missed_record = await read_and_merge(replication, record_id, sources, latest=keeps_latest)
+        missed_record = await read_and_merge(
+            replication, record_id, sources, keeps_latest=keeps_latest
+        )
         merged_record = missed_record.merge(
-            replication.records.read(*record_id, whole=False), latest=keeps_latest
+            replication.records.read(*record_id, with_body=False), latest=keeps_latest
         )
         self._order_after(merged_record)
         return merged_record.context
@@ -293,7 +296,7 @@ class QuorumWrite:
         if local_writes.is_stalled:
             raise DiskStalled
         local_write = LocalWrite(self._make_fan_out())
-        claims = self.writer.reserver.reservations.claims(request.record_id, request.write)
+        claims = self.writer.reserver.reservations.claims(request.record_id, request.write_id)
         commit = self.replication.records.store_client_write(
             request.bucket_id,
             request.key,
@@ -303,15 +306,15 @@ class QuorumWrite:
             context=request.context,
             claims=join_contexts(claims, missed_context) if missed_context else claims,
             latest=request.quorum.keeps_latest,
-            write=request.write,
+            write=request.write_id,
             author=request.author,
-            owner=local_name in self.preference.all_owners,
+            is_owner=local_name in self.preference.all_owners,
             missed_by=self.preference.owners_to_hint(local_name),
-            on_made=partial(local_writes.save_record, local_write),
+            on_written=partial(local_writes.save_record, local_write),
         )
         if len(self.replication.view.ring.hosts) > 1:
             local_writes.watch(local_write)
-        waiting_for(local_name, commit).addBoth(local_writes.end, local_write)
+        track_wait(local_name, commit).addBoth(local_writes.end, local_write)
         return local_write.fan_out
 
     def _prefer_other_issuers(self, error: DynamoError) -> None:
@@ -326,7 +329,7 @@ class QuorumWrite:
     async def _reserve_and_replicate(self) -> WriteResult:
         """Reserve a dot, create the version in memory, and send it to all replicas."""
         request = self.request
-        older_members = self.writer.older
+        older_members = self.writer.older_members
         outcome = await (
             self._reserve_dot(request, self.issuers)
             if older_members is None
@@ -338,9 +341,9 @@ class QuorumWrite:
             return outcome  # A first-release member has executed the whole write.
         issuer, reservation = outcome
         if self.may_be_stored:
-            is_new = reservation.is_current and not reservation.record.has_write(request.write)
+            is_new = reservation.is_current and not reservation.record.has_write(request.write_id)
             await self._rule_out_earlier_attempt(issuer, is_new)
-        if request.write in reservation.record.replaced:
+        if request.write_id in reservation.record.replaced:
             # The reply omits all versions, including those newer than the stored attempt, so
             # replicating it would delete them.
             raise OtherAttemptStored
@@ -353,7 +356,7 @@ class QuorumWrite:
         if self.key_in_flight is not None:
             fan_out.keep_issuer(self.writer.affinity)
         fan_out.start(record)
-        await fan_out.answered
+        await fan_out.outcome
         return self._build_result(
             fan_out, issuer if reservation.actor else self.replication.view.name
         )
@@ -368,7 +371,9 @@ class QuorumWrite:
         quorum = request.quorum
         write_id = b"" if request.draft is None else request.draft.write
         if request.draft is None and quorum.keeps_latest:
-            write_id = request.write or f"delete {self.replication.view.name} {self.stamp}".encode()
+            write_id = (
+                request.write_id or f"delete {self.replication.view.name} {self.stamp}".encode()
+            )
         if not write_id and request.context is not None:
             return "", ReserveReply("", 0, 0, Record(dict(request.context)))
         context = None if request.context is None else dict(request.context)
@@ -376,9 +381,9 @@ class QuorumWrite:
         # With siblings, another issuer may miss a concurrent write, and an unused dot stays open.
         replication = self.replication
         timer = replication.read_timer if quorum.keeps_latest else replication.write_timer
-        hedged_request = replication.inquire(names, op, timer=timer)
+        hedged_request = replication.hedged_request(names, op, timer=timer)
         await hedged_request.start(quorum.timeout)
-        for name, reply in hedged_request.answers.items():
+        for name, reply in hedged_request.responses.items():
             if self.key_in_flight is not None and name != names[0]:
                 self.key_in_flight.issuer = name
             return name, reply
@@ -397,7 +402,7 @@ class QuorumWrite:
             stamp=self.stamp,
             context=request.context,
             latest=request.quorum.keeps_latest,
-            write=request.write,
+            write=request.write_id,
             author=request.author,
         )
         check_growth(reservation.record, record)
@@ -405,13 +410,13 @@ class QuorumWrite:
 
     # The timestamp.
 
-    def _start_timestamp_read(self, issuer: str) -> StampInquiry:
+    def _start_timestamp_read(self, issuer: str) -> TimestampQuery:
         """Query the owners that form a majority with `issuer`, unless that has begun already."""
-        if self.timestamp_read is None or self.timestamp_read.known != issuer:
+        if self.timestamp_read is None or self.timestamp_read.issuer != issuer:
             request = self.request
-            write_id = b"" if request.attempt is None else request.write
+            write_id = b"" if request.attempt is None else request.write_id
             op = StampRead(request.bucket_id, request.key, write_id)
-            self.timestamp_read = StampInquiry(
+            self.timestamp_read = TimestampQuery(
                 self.replication, op, self.preference.owners, issuer, request.quorum
             )
         return self.timestamp_read
@@ -424,17 +429,21 @@ class QuorumWrite:
             # With a sloppy quorum, a majority of owners may lack the version that the client read.
             names = self.preference.names
             record = await read_and_merge(
-                self.replication, request.record_id, names, latest=True, wanted=request.context
+                self.replication,
+                request.record_id,
+                names,
+                keeps_latest=True,
+                target_context=request.context,
             )
             self._order_after(record)
-        reply = await timestamp_read.highest()
+        reply = await timestamp_read.highest_stamp()
         if reply.knows_write:
             raise OtherAttemptStored  # With a new timestamp, it would overwrite later writes.
         self.stamp = max(self.stamp, reply.stamp + 1)
 
     def _order_after(self, record: Record) -> None:
         """Raise `stamp` above the versions of `record`, which must not include this write."""
-        if self.request.attempt is not None and record.has_write(self.request.write):
+        if self.request.attempt is not None and record.has_write(self.request.write_id):
             raise OtherAttemptStored
         for version in record.versions:
             self.stamp = max(self.stamp, version.stamp + 1)
@@ -450,7 +459,9 @@ class QuorumWrite:
         view = self.replication.view
         if request.attempt is None or request.attempt.is_retry or not self.preference.is_stable:
             return False
-        if request.quorum.n > request.quorum.kept or not view.protocol.all_support(RELEASE_0_6):
+        if request.quorum.n > request.quorum.permanent_n or not view.protocol.all_support(
+            RELEASE_0_6
+        ):
             return False
         reserves_dot = request.draft is not None and self.issuers[0] != view.name
         return request.needs_timestamp_read or reserves_dot
@@ -465,14 +476,14 @@ class QuorumWrite:
     async def _search_for_earlier_attempt(self) -> None:
         """Raise `OtherAttemptStored` if a majority read finds this write."""
         responses = await self.writer.retries.read_majority(self.request, self.preference)
-        if responses.record.has_write(self.request.write):
+        if responses.record.has_write(self.request.write_id):
             raise OtherAttemptStored(responses)
         self.may_be_stored = False
 
-    async def _repeat_earlier_result(self, responses: ReplicaAnswers | None) -> WriteResult:
+    async def _repeat_earlier_result(self, responses: ReplicaResponses | None) -> WriteResult:
         retries = self.writer.retries
         responses = responses or await retries.read_majority(self.request, self.preference)
-        if not responses.record.has_write(self.request.write):
+        if not responses.record.has_write(self.request.write_id):
             raise NotReady("An earlier attempt of this request is in progress. Retry.") from None
         return await retries.earlier_result(self.request, self.preference, self.epoch, responses)
 
@@ -498,4 +509,4 @@ class QuorumWrite:
                 count=SIBLINGS_LOGGED,
                 limit=VERSIONS_MAX,
             )
-        return self.request.result(record, fan_out.acks, issuer)
+        return self.request.make_result(record, fan_out.acks, issuer)

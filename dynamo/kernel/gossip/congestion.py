@@ -13,15 +13,15 @@ from dynamo.kernel.quorum.latency import PeerLatency
 
 SAMPLE_AGE_MAX_S = 5.0
 
-FACTOR = 12
+DELAY_FACTOR = 12
 """The ratio of the longest response time that load explains to the median queueing delay."""
-PATIENCE_MAX_S = 5.0
+SILENCE_GRACE_MAX_S = 5.0
 
 
-def compute_patience_s(latencies: Iterable[PeerLatency], now: float) -> float:
+def compute_silence_grace_s(latencies: Iterable[PeerLatency], now: float) -> float:
     """Return for how long a live member may be silent because of the current load."""
     cutoff = now - SAMPLE_AGE_MAX_S
     delays = [latency.last_delay_s for latency in latencies if latency.responded_at > cutoff]
     if len(delays) < 2:
         return 0.0
-    return min(FACTOR * median_low(delays), PATIENCE_MAX_S)
+    return min(DELAY_FACTOR * median_low(delays), SILENCE_GRACE_MAX_S)

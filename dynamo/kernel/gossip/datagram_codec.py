@@ -51,7 +51,7 @@ NUMBER_MAX = 2**32 - 1
 STATE_BYTES_MAX = 8 * 2**20
 """Size limit for a full state exchange; enough for more than 10,000 members."""
 
-Reason = Literal[
+DropReason = Literal[
     "empty",
     "too_long",
     "version",
@@ -70,7 +70,7 @@ Reason = Literal[
 class BadDatagram(Exception):
     """The bytes are not a valid message for this node."""
 
-    def __init__(self, reason: Reason) -> None:
+    def __init__(self, reason: DropReason) -> None:
         super().__init__(reason)
         self.reason = reason
 
@@ -80,7 +80,7 @@ _decode = msgspec.msgpack.Decoder(Message).decode
 _decode_state = msgspec.msgpack.Decoder(State).decode
 
 
-def key_of(secret: str) -> bytes:
+def derive_key(secret: str) -> bytes:
     """Return the 32-byte key for a secret from the configuration."""
     return hashlib.blake2b(secret.encode(), digest_size=32, person=b"dynamo-gossip").digest()
 
@@ -103,25 +103,25 @@ class GossipCodec:
     ) -> None:
         """`sends_open` and `accepts_open` allow plaintext while a secret is being introduced."""
         assert nonce is not None or not secrets, "sealing needs a source of nonces"
-        self._name = cluster.encode()
-        self._cluster = hashlib.blake2b(self._name, digest_size=CLUSTER_BYTES).digest()
+        self._cluster_name = cluster.encode()
+        self._cluster_hash = hashlib.blake2b(self._cluster_name, digest_size=CLUSTER_BYTES).digest()
         self.use_secrets(secrets)
-        self._nonce = nonce
-        self._seals = bool(secrets) and not sends_open
+        self._make_nonce = nonce
+        self._encrypts = bool(secrets) and not sends_open
         self._accepts_open = accepts_open or not secrets
         # Associated data: the cluster name is authenticated but not sent.
-        self._sealed_as = bytes([VERSION | SEALED]) + self._name
+        self._associated_data = bytes([VERSION | SEALED]) + self._cluster_name
 
     def use_secrets(self, secrets: Sequence[str]) -> None:
         """Replace the secrets. The first encrypts; all decrypt."""
-        self._ciphers = [ChaCha20Poly1305(key_of(secret)) for secret in secrets]
+        self._ciphers = [ChaCha20Poly1305(derive_key(secret)) for secret in secrets]
 
     def encode(self, message: Message) -> bytes:
         """Return the message as a datagram of at most `DATAGRAM_BYTES_MAX` bytes."""
-        payload = self._cluster + _encode(message)
-        if self._seals and self._nonce is not None:
-            nonce = self._nonce()
-            ciphertext = self._ciphers[0].encrypt(nonce, payload, self._sealed_as)
+        payload = self._cluster_hash + _encode(message)
+        if self._encrypts and self._make_nonce is not None:
+            nonce = self._make_nonce()
+            ciphertext = self._ciphers[0].encrypt(nonce, payload, self._associated_data)
             datagram = bytes([VERSION | SEALED]) + nonce + ciphertext
         else:
             datagram = bytes([VERSION]) + zlib.crc32(payload).to_bytes(CRC_BYTES) + payload
@@ -136,17 +136,19 @@ class GossipCodec:
             raise BadDatagram("too_long")
         if datagram[0] & ~SEALED != VERSION:
             raise BadDatagram("version")
-        payload = self._unseal(datagram) if datagram[0] & SEALED else self._uncheck(datagram)
-        if payload[:CLUSTER_BYTES] != self._cluster:
+        payload = (
+            self._decrypt(datagram) if datagram[0] & SEALED else self._verify_checksum(datagram)
+        )
+        if payload[:CLUSTER_BYTES] != self._cluster_hash:
             raise BadDatagram("other_cluster")
         try:
             message: Message = _decode(payload[CLUSTER_BYTES:])
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise BadDatagram("malformed") from error
-        _check(message)
+        _validate_message(message)
         return message
 
-    def _unseal(self, datagram: bytes) -> bytes:
+    def _decrypt(self, datagram: bytes) -> bytes:
         if not self._ciphers:
             raise BadDatagram("sealed")
         if len(datagram) < 1 + NONCE_BYTES + TAG_BYTES + CLUSTER_BYTES:
@@ -155,12 +157,12 @@ class GossipCodec:
         ciphertext = datagram[1 + NONCE_BYTES :]
         for cipher in self._ciphers:
             try:
-                return cipher.decrypt(nonce, ciphertext, self._sealed_as)
+                return cipher.decrypt(nonce, ciphertext, self._associated_data)
             except InvalidTag:
                 continue
         raise BadDatagram("key")
 
-    def _uncheck(self, datagram: bytes) -> bytes:
+    def _verify_checksum(self, datagram: bytes) -> bytes:
         if not self._accepts_open:
             raise BadDatagram("not_sealed")
         if len(datagram) < 1 + CRC_BYTES + CLUSTER_BYTES:
@@ -190,15 +192,15 @@ def decode_state(body: bytes, cluster: str) -> State:
         raise BadDatagram("malformed") from error
     if state.cluster != cluster:
         raise BadDatagram("other_cluster")
-    _check_origin(state.origin)
+    _validate_origin(state.origin)
     if any(validation_error(member) for member in state.members):
         raise BadDatagram("bad_member")
     return state
 
 
-def _check(message: Message) -> None:
+def _validate_message(message: Message) -> None:
     """Reject invalid or oversized fields, which this node would otherwise propagate."""
-    _check_origin(message.origin)
+    _validate_origin(message.origin)
     for update in message.updates:
         if validation_error(update.member) or not is_name(update.source):
             raise BadDatagram("bad_member")
@@ -210,6 +212,6 @@ def _check(message: Message) -> None:
         raise BadDatagram("malformed")
 
 
-def _check_origin(origin: MemberId) -> None:
+def _validate_origin(origin: MemberId) -> None:
     if validation_error(MemberRecord(origin.name, origin.identity, "?", origin.incarnation)):
         raise BadDatagram("bad_member")

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred
 
-from dynamo.kernel.gossip.resolver import AGAIN_S, KEPT_S, Where, format_address, resolve_host
+from dynamo.kernel.gossip.resolver import RETRY_S, TTL_S, HostPort, format_address, resolve_host
 from dynamo.runtime.local_addresses import is_local_address
 from dynamo.runtime.repeater import Repeater
 
@@ -36,19 +36,19 @@ class Seeds:
 
     def __init__(
         self,
-        configured: Iterable[Where],
+        configured: Iterable[HostPort],
         clock: Any,
         listener: SeedListener,
-        listen_address: Where = ("", 0),
+        listen_address: HostPort = ("", 0),
         is_local: Callable[[str], bool] = is_local_address,
     ) -> None:
         """`listen_address` is the address of this node's cluster port."""
         self._clock = clock
         self._listener = listener
-        self._bound = listen_address
+        self._listen_address = listen_address
         self._is_local = is_local
-        self._found = {seed: [seed] if _is_numeric(seed) else [] for seed in configured}
-        named_seeds = (seed for seed, addresses in self._found.items() if not addresses)
+        self._resolved = {seed: [seed] if _is_numeric(seed) else [] for seed in configured}
+        named_seeds = (seed for seed, addresses in self._resolved.items() if not addresses)
         self._lookups = [Repeater(clock, partial(self._resolve, seed)) for seed in named_seeds]
         self._stopped = False
 
@@ -56,13 +56,15 @@ class Seeds:
     def addresses(self) -> list[str]:
         """All addresses known so far, as "ip:port"."""
         return [
-            format_address(*address) for addresses in self._found.values() for address in addresses
+            format_address(*address)
+            for addresses in self._resolved.values()
+            for address in addresses
         ]
 
     @property
     def unresolved(self) -> list[str]:
         """The host names for which no lookup has succeeded yet."""
-        return [host for (host, _), addresses in self._found.items() if not addresses]
+        return [host for (host, _), addresses in self._resolved.items() if not addresses]
 
     def start(self) -> None:
         """Resolve the host names, now and periodically."""
@@ -74,14 +76,14 @@ class Seeds:
         for lookup in self._lookups:
             lookup.stop()
 
-    async def _resolve(self, seed: Where) -> float:
+    async def _resolve(self, seed: HostPort) -> float:
         lookup = Deferred[list[str]]()
         resolve_host(self._clock, *seed, lookup.callback)
         ips = await lookup
-        delay_s = AGAIN_S if self._listener.needs_seeds else KEPT_S
+        delay_s = RETRY_S if self._listener.needs_seeds else TTL_S
         if ips and not self._stopped:  # While DNS fails, the last addresses stay in use.
             usable_ips = self._without_own_aliases(ips[:ADDRESSES_MAX], seed[1])
-            self._found[seed] = [(ip, seed[1]) for ip in usable_ips]
+            self._resolved[seed] = [(ip, seed[1]) for ip in usable_ips]
             self._listener.seeds_resolved()
         return delay_s
 
@@ -91,12 +93,12 @@ class Seeds:
         The node does not listen there, so it would wait forever for that seed. Local addresses of
         its own family stay: they may belong to other nodes on this machine.
         """
-        own_ip, own_port = self._bound
+        own_ip, own_port = self._listen_address
         same_family = {ip for ip in ips if (":" in ip) == (":" in own_ip)}
         if port != own_port or not same_family:
             return ips
         return [ip for ip in ips if ip in same_family or not self._is_local(ip)]
 
 
-def _is_numeric(seed: Where) -> bool:
+def _is_numeric(seed: HostPort) -> bool:
     return isIPAddress(seed[0]) or isIPv6Address(seed[0])

@@ -32,14 +32,14 @@ from dynamo.kernel.gossip.swim.effects import (
     PersistIncarnation,
     PersistMembers,
     ProbeByStream,
-    Reminded,
     ReminderEnded,
+    ReminderReceived,
     SendDatagram,
 )
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.gossip.swim.member import MemberId
 from dynamo.kernel.gossip.swim.messages import KINDS, State
-from dynamo.kernel.gossip.swim.probing import Outcome
+from dynamo.kernel.gossip.swim.probing import ProbeOutcome
 from dynamo.kernel.gossip.swim.state import NEVER
 from dynamo.log import FaultLog, make_logger
 from dynamo.runtime.stalls import timed
@@ -47,10 +47,10 @@ from dynamo.runtime.stalls import timed
 PENDING_MAX = 1000
 """Maximum number of effects queued behind a disk write. Beyond it, expendable ones are dropped."""
 
-AT_ONCE_MAX = 100
+READ_BATCH_MAX = 100
 """Number of datagrams read before yielding to the reactor."""
 
-PERSIST_AGAIN_S = 1.0
+PERSIST_RETRY_S = 1.0
 """Retry delay after failing to persist the incarnation."""
 
 MUTE_S = 0.3
@@ -71,13 +71,13 @@ class GossipHost(Protocol):
     def save_members(self, effect: PersistMembers) -> None:
         """Store the known members soon, for the next start."""
 
-    def probe(self, effect: ProbeByStream) -> Deferred[Outcome]:
+    def probe(self, effect: ProbeByStream) -> Deferred[ProbeOutcome]:
         """Probe a member over peer HTTP."""
 
     def exchange_state(self, effect: ExchangeState, state: State) -> Deferred[State]:
         """Send a full state over peer HTTP. The result fires with the peer's state."""
 
-    def patience_s(self) -> float:
+    def silence_grace_s(self) -> float:
         """Return for how long a live member may be silent because the whole cluster is busy."""
 
     def member_changed(self, effect: MemberChanged) -> None:
@@ -86,7 +86,7 @@ class GossipHost(Protocol):
     def log_notice(self, effect: OperatorNotice) -> None:
         """Log an event that an operator should see."""
 
-    def reminded(self, effect: Reminded) -> None:
+    def handle_reminder(self, effect: ReminderReceived) -> None:
         """Handle a peer's notification that this node has missed a change."""
 
     def gossip_stopped(self, effect: GossipStopped) -> None:
@@ -110,8 +110,8 @@ class GossipProtocol(DatagramProtocol):
             log, "The incarnation cannot be stored. This node sends no gossip until it can: {why}"
         )
         self._stopped = False
-        self._at_once = 0
-        self._durable = swim.me
+        self._batch_count = 0
+        self._durable_record = swim.me
         """This node's member record as of its last persisted incarnation."""
         self._timer: IDelayedCall | None = None
         self.packets: Counter[tuple[str, str]] = Counter()
@@ -120,14 +120,14 @@ class GossipProtocol(DatagramProtocol):
         """Number of bytes by direction."""
         self.dropped: Counter[str] = Counter()
         """Number of dropped messages by reason."""
-        self.heard: dict[str, float] = {}
+        self.last_contact: dict[str, float] = {}
         """Time at which each member last sent a message."""
         self.is_flooded = False
         """True if more datagrams arrive than this node can read, so that some get lost."""
         self._was_losing = False
         self._reminders: dict[int, Deferred[None]] = {}
         """Pending missed-change notifications, by request number."""
-        self._reminders_begun = 0
+        self._reminder_count = 0
         self._persisting_since: float | None = None
         """When sending became blocked on a disk write; None if not blocked."""
 
@@ -170,9 +170,9 @@ class GossipProtocol(DatagramProtocol):
 
     @timed
     def datagramReceived(self, datagram: bytes, addr: Any) -> None:
-        self._at_once += 1
-        if self._at_once >= AT_ONCE_MAX:
-            self._at_once = 0
+        self._batch_count += 1
+        if self._batch_count >= READ_BATCH_MAX:
+            self._batch_count = 0
             self._yield_to_reactor()
         self.bytes["in"] += len(datagram)
         try:
@@ -185,7 +185,7 @@ class GossipProtocol(DatagramProtocol):
             return
         now = self._clock.seconds()
         member = self.swim.member(message.origin.name)
-        sender = self.resolver.name_sender(addr, None if member is None else member.address)
+        sender = self.resolver.reply_address(addr, None if member is None else member.address)
         self._execute(self.swim.receive(now, sender, message))
         self._record_contact(message.origin, now)
 
@@ -198,7 +198,7 @@ class GossipProtocol(DatagramProtocol):
     def state(self, address: str | None = None) -> State:
         """Return `SwimMachine.state`, with this node's last persisted incarnation."""
         state = self.swim.state(address)
-        durable_record = self._durable
+        durable_record = self._durable_record
         if state.origin.incarnation == durable_record.incarnation:
             return state
         origin = MemberId(durable_record.name, durable_record.identity, durable_record.incarnation)
@@ -216,8 +216,8 @@ class GossipProtocol(DatagramProtocol):
         The result fires on acknowledgement, or after the member is suspected and the retries end.
         `is_unsupported` means that the member's release does not support reminders.
         """
-        self._reminders_begun += 1
-        number = self._reminders_begun % NUMBER_MAX + 1
+        self._reminder_count += 1
+        number = self._reminder_count % NUMBER_MAX + 1
         completion = self._reminders[number] = Deferred()
         # The machine's own timers are suspended while the local disk hangs.
         completion.addTimeout(2 * self.swim.reminder_s, self._clock, lambda result, seconds: None)
@@ -231,9 +231,9 @@ class GossipProtocol(DatagramProtocol):
         del self._reminders[number]
         return result
 
-    def complain(self, name: str) -> None:
+    def report_unreachable(self, name: str) -> None:
         """Tell a member that this node cannot reach its TCP port."""
-        self._execute(self.swim.complain(self._clock.seconds(), name))
+        self._execute(self.swim.report_unreachable(self._clock.seconds(), name))
 
     def update_description(self, **changes: Any) -> None:
         """Update fields of this node's member record, and gossip the change."""
@@ -264,14 +264,14 @@ class GossipProtocol(DatagramProtocol):
 
     def _record_contact(self, origin: MemberId, now: float) -> None:
         if self.swim.member(origin.name) is not None:
-            self.heard[origin.name] = now
+            self.last_contact[origin.name] = now
 
     def _execute(self, effects: list[Effect]) -> None:
         if self._stopped:
             return
         for effect in effects:
-            if isinstance(effect, Reminded):
-                self._host.reminded(effect)  # Bypass the queue, which a failing disk blocks.
+            if isinstance(effect, ReminderReceived):
+                self._host.handle_reminder(effect)  # Bypass the queue, which a failing disk blocks.
                 continue
             is_essential = isinstance(effect, PersistIncarnation | MemberChanged | GossipStopped)
             if is_essential or len(self._pending) < PENDING_MAX:
@@ -284,12 +284,12 @@ class GossipProtocol(DatagramProtocol):
         while self._pending and not self._persisting:
             effect = self._pending.popleft()
             try:
-                self._do(effect)
+                self._run_effect(effect)
             except Exception:
                 log.failure("A step of the gossip protocol failed")
         self._set_timer()
 
-    def _do(self, effect: Effect) -> None:
+    def _run_effect(self, effect: Effect) -> None:
         match effect:
             case SendDatagram():
                 self._send(effect)
@@ -298,12 +298,12 @@ class GossipProtocol(DatagramProtocol):
                 if self._persisting_since is None:
                     self._persisting_since = self._clock.seconds()
                 saving = self._host.save_incarnation(effect.incarnation)
-                saving.addBoth(self._persisted, effect)
+                saving.addBoth(self._on_persisted, effect)
             case PersistMembers():
                 self._host.save_members(effect)
             case ProbeByStream():
                 probe = self._host.probe(effect)
-                probe.addCallback(self._streamed, effect.number)
+                probe.addCallback(self._on_tcp_outcome, effect.number)
                 probe.addErrback(_log_failure)
             case ExchangeState():
                 exchange = self._host.exchange_state(effect, self.state(effect.address))
@@ -321,7 +321,7 @@ class GossipProtocol(DatagramProtocol):
                 self._host.gossip_stopped(effect)
 
     def _send(self, effect: SendDatagram) -> None:
-        destination = self.resolver.now(effect.address)
+        destination = self.resolver.resolve_cached(effect.address)
         if destination is None:
             return  # Not resolved yet; treat as packet loss.
         datagram = self._codec.encode(effect.message)
@@ -335,21 +335,21 @@ class GossipProtocol(DatagramProtocol):
             self.dropped["unsendable"] += 1
             log.debug("A datagram to {to} could not be sent: {why}", to=effect.address, why=error)
 
-    def _streamed(self, outcome: Outcome, number: int) -> None:
+    def _on_tcp_outcome(self, outcome: ProbeOutcome, number: int) -> None:
         self._execute(self.swim.stream_probe_ended(self._clock.seconds(), number, outcome))
 
-    def _persisted(self, failure: Failure | None, effect: PersistIncarnation) -> None:
+    def _on_persisted(self, failure: Failure | None, effect: PersistIncarnation) -> None:
         """Resume sending once the incarnation is durable, or schedule a retry."""
         if not isinstance(failure, Failure):
-            self._persist_fault.succeeded()
+            self._persist_fault.record_success()
             self._persisting_since = None
             if self.swim.me.incarnation == effect.incarnation:
-                self._durable = self.swim.me
+                self._durable_record = self.swim.me
             self._resume()
         elif not self._stopped:
-            self._persist_fault.failed(failure)
+            self._persist_fault.record_failure(failure)
             self._pending.appendleft(effect)
-            self._clock.callLater(PERSIST_AGAIN_S, self._resume)
+            self._clock.callLater(PERSIST_RETRY_S, self._resume)
 
     def _resume(self) -> None:
         self._persisting = False
@@ -371,7 +371,7 @@ class GossipProtocol(DatagramProtocol):
     @timed
     def _tick(self) -> None:
         now = self._clock.seconds()
-        self._execute(self.swim.tick(now, self._host.patience_s()))
+        self._execute(self.swim.tick(now, self._host.silence_grace_s()))
 
 
 def _count_overflows(port: object) -> int:

@@ -62,7 +62,7 @@ class PeerAdmission:
 
     def is_foreign(self, standing: Standing | None) -> bool:
         """Return True for a node of another cluster."""
-        return standing is not None and not self._lineages.admits(standing.lineage)
+        return standing is not None and not self._lineages.is_admitted(standing.lineage)
 
     def admit(self, name: str, boot: str, layout: int, peer_standing: Standing | None) -> bool:
         """Handle the standing of a peer, which is None in releases before 0.7.0.
@@ -72,10 +72,10 @@ class PeerAdmission:
         if self.is_foreign(peer_standing):
             return False
         if peer_standing is not None:
-            self._compare(name, boot, layout, peer_standing)
+            self._compare_standing(name, boot, layout, peer_standing)
         return True
 
-    def _compare(self, name: str, boot: str, layout: int, peer_standing: Standing) -> None:
+    def _compare_standing(self, name: str, boot: str, layout: int, peer_standing: Standing) -> None:
         store = self._identity.standing
         local_standing = store.current
         old_testimony = self.testimonies.get(name, NO_TESTIMONY)
@@ -105,7 +105,7 @@ class PeerAdmission:
         for watcher in self.watchers:
             watcher()
 
-    def why_refused(self, peer_standing: Standing | None, *, has_records: bool) -> str:
+    def refusal_reason(self, peer_standing: Standing | None, *, has_records: bool) -> str:
         """Return why this node rejects a batch of requests, or ""."""
         local_standing = self._identity.standing.current
         name = self._identity.config.node.name

@@ -42,7 +42,7 @@ class AgreedClock:
     def __call__(self) -> float:
         now: float = self.clock.seconds()
         if now >= self._recompute_at or self._revision != self.peers.revision:
-            self._compare(now)
+            self._recompute_offset(now)
         return now + self._offset
 
     def wall_ms(self) -> int:
@@ -52,7 +52,7 @@ class AgreedClock:
         """Return Unix time in milliseconds without updating the correction. Thread-safe."""
         return int((self.clock.seconds() + self._offset) * 1000)
 
-    def _compare(self, now: float) -> None:
+    def _recompute_offset(self, now: float) -> None:
         self._recompute_at = now + RECOMPUTE_S
         self._revision = self.peers.revision
         wall_time = self.wall_clock()
@@ -62,7 +62,7 @@ class AgreedClock:
         sampled_peers.sort(key=lambda peer: peer.hello_times)
         by_host = {host_of(peer.member.name): peer for peer in sampled_peers}
         by_host.pop(host_of(self.peers.name), None)
-        correction = find_correction(peer.clock_ahead(wall_time, now) for peer in by_host.values())
+        correction = find_correction(peer.clock_offset(wall_time, now) for peer in by_host.values())
         self._offset = wall_time + correction - now
 
 

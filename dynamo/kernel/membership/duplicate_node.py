@@ -49,7 +49,7 @@ def _is_foreign(node: NodeInfo, rival: NodeInfo) -> bool:
     return len(lineages - {0}) > 1
 
 
-async def has_to_yield(identity: NodeIdentity, peer: Peer, address: str) -> bool:
+async def check_for_clone(identity: NodeIdentity, peer: Peer, address: str) -> bool:
     """Probe `address` for a clone of this node. Return True if this process must stop serving."""
     try:
         peer_info = await peer.hello(TIMEOUT_S)

@@ -21,7 +21,7 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.errors import (
     DynamoError,
     NotReady,
-    PeerBroke,
+    PeerProtocolError,
     PeerUnreachable,
 )
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord
@@ -40,7 +40,7 @@ RETRY_S = 0.5
 """Seconds until a failed handshake is tried again."""
 POLL_S = 0.25
 """Polling interval for a member that stores hints for this node or has no actor id yet."""
-SOON_S = 0.001
+MIN_DELAY_S = 0.001
 """Smallest meaningful delay. Anything less is a rounding error."""
 SUSPECT_S = 1.0
 """Minimum time for which a member is suspected after a failed request."""
@@ -63,7 +63,7 @@ class HandshakeHost(Protocol):
     async def learn_layout(self, replica: Replica, hello: NodeInfo) -> None:
         """Adopt the peer's layout if it is newer."""
 
-    def caught_up_with(self, name: str) -> None:
+    def record_sync(self, name: str) -> None:
         """Record that this node has merged the member's current bucket metadata."""
 
     def update_readiness(self, peer: PeerState | None) -> None:
@@ -72,7 +72,7 @@ class HandshakeHost(Protocol):
     def notify_watchers(self, name: str) -> None:
         """Notify watchers that a member has completed its handshake or become unreachable."""
 
-    def complain(self, name: str) -> None:
+    def report_unreachable(self, name: str) -> None:
         """Notify a member over UDP that its TCP port is unreachable."""
 
 
@@ -80,7 +80,7 @@ class HandshakeHost(Protocol):
 class Handshakes:
     """Schedules and runs this node's handshakes with all members."""
 
-    _mine: NodeInfo
+    _local_info: NodeInfo
     _peers: PeerTable
     _protocol: ProtocolVersions
     _buckets: BucketTable
@@ -93,14 +93,14 @@ class Handshakes:
     def stop(self) -> None:
         self._stopped = True
 
-    def meet(self, member: MemberRecord, *, appeared: bool) -> PeerState:
+    def update_member(self, member: MemberRecord, *, appeared: bool) -> PeerState:
         """Apply a gossip update to the peer table, and start a handshake if one is needed."""
         peer = self._peers.update_member(member, appeared=appeared)
         # A member that has refuted a suspicion needs a new handshake.
         is_cleared = peer.health is PeerHealth.SUSPECTED and member.liveness is Liveness.ALIVE
-        has_changed = is_cleared or peer.lacks_actor or peer.has_other_disks
+        has_changed = is_cleared or peer.is_missing_actor or peer.has_other_disks
         if member.is_running and (has_changed or not peer.health.has_handshake):
-            self.begin(peer)
+            self.ensure_handshake(peer)
         return peer
 
     def record_failure(self, peer: PeerState) -> None:
@@ -114,7 +114,7 @@ class Handshakes:
         """Re-check every member for hints, which any may have stored while this node was
         suspected."""
         for peer in self._peers.by_name.values():
-            peer.asked = peer.stopped_without_hints = False
+            peer.handshake_attempted = peer.stopped_without_hints = False
             self._peers.update_hint_holder(peer)
         self.repeat_all()
         self._host.update_readiness(None)
@@ -123,27 +123,27 @@ class Handshakes:
         """Start a fresh handshake with every live member. Responses already in flight may be
         stale."""
         for peer in self._peers.by_name.values():
-            peer.missed += 1
+            peer.invalidations += 1
             self._peers.unmerged.add(peer.member.name)
-            if peer.health.is_asked:
-                self._peers.unmet.add(peer.member.name)
-                self.begin(peer)
+            if peer.health.receives_requests:
+                self._peers.awaiting_handshake.add(peer.member.name)
+                self.ensure_handshake(peer)
 
-    def begin(self, peer: PeerState) -> Deferred[None]:
+    def ensure_handshake(self, peer: PeerState) -> Deferred[None]:
         """Start or join a handshake with a member. The result fires even if the handshake fails."""
-        if peer.asking is None and not self._stopped:
+        if peer.handshake is None and not self._stopped:
             handshake: Deferred[None] = Deferred()
             attempt = self._slots.run(self._start_handshake, peer)
             attempt.addErrback(
                 lambda f: log.failure("A handshake with a member failed unexpectedly", failure=f)
             )
             attempt.addCallback(handshake.callback)
-            peer.asking = None if handshake.called else handshake
+            peer.handshake = None if handshake.called else handshake
         completion: Deferred[None] = Deferred()
-        if peer.asking is None:
+        if peer.handshake is None:
             completion.callback(None)
         else:
-            peer.asking.addCallback(lambda _: completion.callback(None))
+            peer.handshake.addCallback(lambda _: completion.callback(None))
         return completion
 
     def _start_handshake(self, peer: PeerState) -> Deferred[None]:
@@ -153,12 +153,12 @@ class Handshakes:
 
     async def _shake_hands(self, peer: PeerState) -> None:
         name = peer.member.name
-        appearances = peer.appeared
-        invalidations = peer.missed
+        appearances = peer.appearances
+        invalidations = peer.invalidations
         retry_s = None
         old_health = peer.health
         try:
-            hello = await self._hello(peer)
+            hello = await self._fetch_hello(peer)
             await self._host.learn_layout(peer.replica, hello)
             await self._protocol.update_from_hello(peer.member, hello)
             has_ranges = hello.versions[1] >= BUCKET_RANGES
@@ -168,33 +168,35 @@ class Handshakes:
             if buckets_differ:
                 await sync.pull()
             self._peers.ahead.discard(name)
-            if peer.missed == invalidations:
-                if peer.appeared == appearances and self._peers.by_name.get(name) is peer:
+            if peer.invalidations == invalidations:
+                if peer.appearances == appearances and self._peers.by_name.get(name) is peer:
                     self._peers.unmerged.discard(name)
-                self._host.caught_up_with(name)
+                self._host.record_sync(name)
             await sync.push()
             peer.info = hello
-            peer.silent = False
+            peer.is_silent = False
             peer.failure = ""
-            self._peers.revise(peer)
-            if peer.appeared == appearances:
+            self._peers.bump_revision(peer)
+            if peer.appearances == appearances:
                 old_health = peer.health
                 retry_s = self._record_success(peer, hello)
         except DynamoError as error:
             log.debug("The handshake with {name} failed: {why}", name=name, why=error)
-            peer.silent = isinstance(error, PeerUnreachable) and error.sent
+            peer.is_silent = isinstance(error, PeerUnreachable) and error.sent
             peer.failure = str(error)
             retry_s = RETRY_S if peer.is_running else None
         finally:
-            peer.asking = None
+            peer.handshake = None
             self._peers.ahead.discard(name)
             # If this node was suspected meanwhile, the member may have stored more hints.
-            peer.asked = peer.missed == invalidations
+            peer.handshake_attempted = peer.invalidations == invalidations
             # If the member came back during the handshake, that is repeated too.
-            is_current = peer.asked and peer.appeared == appearances
+            is_current = peer.handshake_attempted and peer.appearances == appearances
             # A member that changed its address needs a separate handshake.
-            if self._peers.by_name.get(name) is peer and (is_current or not peer.health.is_asked):
-                self._peers.unmet.discard(name)
+            if self._peers.by_name.get(name) is peer and (
+                is_current or not peer.health.receives_requests
+            ):
+                self._peers.awaiting_handshake.discard(name)
             retry_s = retry_s if is_current or not peer.is_running else 0.0
             self._peers.update_hint_holder(peer)
         self._host.update_readiness(peer)
@@ -210,15 +212,15 @@ class Handshakes:
         if name in self._peers.unmerged:
             self._peers.ahead.add(name)
 
-    async def _hello(self, peer: PeerState) -> NodeInfo:
-        """Fetch a member's `NodeInfo`. Raise `PeerBroke` if it is incompatible with this
+    async def _fetch_hello(self, peer: PeerState) -> NodeInfo:
+        """Fetch a member's `NodeInfo`. Raise `PeerProtocolError` if it is incompatible with this
         cluster."""
         started_at = self._clock.seconds()
-        appearances = peer.appeared
+        appearances = peer.appearances
         try:
-            hello = await peer.replica.hello(self._timeout, asker=self._peers.name)
+            hello = await peer.replica.hello(self._timeout, requester=self._peers.name)
         except PeerUnreachable:
-            if peer.appeared != appearances:
+            if peer.appearances != appearances:
                 peer.suspected_until = 0.0  # The request predates the member's return.
             elif peer.is_running:
                 self._record_no_response(peer, started_at)
@@ -229,17 +231,17 @@ class Handshakes:
             peer.info = replace(peer.info, time=hello.time)
         if peer.is_running:
             peer.stopped_without_hints = False
-        peer.speaks = hello.versions
-        peer.problem = self._problem(peer, hello)
-        peer.outdated = "" if peer.problem else hello.outdated
+        peer.protocol_range = hello.versions
+        peer.problem = self._check_compatibility(peer, hello)
+        peer.outdated_reason = "" if peer.problem else hello.outdated
         peer.testimony = hello.testimony
         self._peers.apply(
-            peer, Observation.FOUND_OUTDATED if peer.outdated else Observation.RESPONDED
+            peer, Observation.FOUND_OUTDATED if peer.outdated_reason else Observation.RESPONDED
         )
         if peer.problem:
-            raise PeerBroke(peer.member.name, peer.problem)
-        if peer.outdated:
-            raise NotReady(peer.outdated)
+            raise PeerProtocolError(peer.member.name, peer.problem)
+        if peer.outdated_reason:
+            raise NotReady(peer.outdated_reason)
         return hello
 
     def _record_no_response(self, peer: PeerState, sent_at: float) -> None:
@@ -253,7 +255,7 @@ class Handshakes:
         if now - peer.failing_since >= UNREACHABLE_AFTER * self._timeout:
             self._peers.apply(peer, Observation.TIMED_OUT)
         if not peer.health.has_handshake:
-            self._host.complain(peer.member.name)
+            self._host.report_unreachable(peer.member.name)
 
     def _record_success(self, peer: PeerState, hello: NodeInfo) -> float | None:
         """Record a successful handshake. Return the delay until the next one, or None."""
@@ -267,14 +269,14 @@ class Handshakes:
                 else (Observation.HANDSHAKE_DONE,)
             ),
         )
-        if hello.hints.get(self._peers.name, 0) or peer.lacks_actor:
+        if hello.hints.get(self._peers.name, 0) or peer.is_missing_actor:
             return POLL_S
         if suspect_s > 0:
-            return max(suspect_s, SOON_S)
-        return BLOCKED_POLL_S if self._buckets.unstored or hello.moved.blocker else None
+            return max(suspect_s, MIN_DELAY_S)
+        return BLOCKED_POLL_S if self._buckets.uncommitted or hello.moved.blocker else None
 
-    def _problem(self, peer: PeerState, hello: NodeInfo) -> str:
-        local_info = self._mine
+    def _check_compatibility(self, peer: PeerState, hello: NodeInfo) -> str:
+        local_info = self._local_info
         if hello.name != peer.member.name:
             return f"answers as {hello.name!r}"
         if hello.cluster_name != local_info.cluster_name:
@@ -286,7 +288,7 @@ class Handshakes:
                 f"has cluster.partitions {hello.partitions} and this node {local_info.partitions}; "
                 "they must be equal on all nodes"
             )
-        return self._protocol.why_incompatible(hello, local_info.version)
+        return self._protocol.incompatibility_reason(hello, local_info.version)
 
     def _schedule(self, peer: PeerState, delay_s: float) -> None:
         """Schedule a handshake within `delay_s`, using at most one timer per member."""
@@ -295,8 +297,8 @@ class Handshakes:
             if timer.getTime() > self._clock.seconds() + delay_s:
                 timer.reset(delay_s)
         elif not self._stopped:
-            peer.timer = self._clock.callLater(delay_s, self._again, peer)
+            peer.timer = self._clock.callLater(delay_s, self._repeat_handshake, peer)
 
-    def _again(self, peer: PeerState) -> None:
+    def _repeat_handshake(self, peer: PeerState) -> None:
         if self._peers.by_name.get(peer.member.name) is peer and peer.is_running:
-            self.begin(peer)
+            self.ensure_handshake(peer)

@@ -74,23 +74,23 @@ class NodeIdentity:
     lost: tuple[str, int] | None = attrs.field(default=None, init=False)
     """See `NodeInfo.lost`. The rollback detector sets it."""
 
-    _messages: int = 0
+    _message_count: int = 0
 
-    _loaded: int = attrs.field(init=False)
+    _stored_incarnation: int = attrs.field(init=False)
     """The incarnation that was on disk when the process started."""
 
-    _began: float = attrs.field(init=False)
+    _started_at: float = attrs.field(init=False)
 
-    _started: float = attrs.field(init=False)
+    _wall_started_at: float = attrs.field(init=False)
     """Wall clock time at startup, unaffected by later clock adjustments."""
 
     def __attrs_post_init__(self) -> None:
-        self._loaded = self.node_state.incarnation
-        self.opened = (self.node_state.previous_boot, self.records.engine.number())
+        self._stored_incarnation = self.node_state.incarnation
+        self.opened = (self.node_state.previous_boot, self.records.engine.commit_number())
         self.node_state.boot = self.boot
         self.node_state.store_epoch = self.node_state.store_epoch or self.boot
-        self._began = self.clock.seconds()
-        self._started = self.wall_clock()
+        self._started_at = self.clock.seconds()
+        self._wall_started_at = self.wall_clock()
 
     def member(self) -> MemberRecord:
         """Return the record with which this node begins to gossip."""
@@ -113,14 +113,14 @@ class NodeIdentity:
 
     def origin(self, acked_layout: int) -> MessageOrigin:
         """Return the sender header for the next message, with a new sequence number."""
-        self._messages += 1
+        self._message_count += 1
         return MessageOrigin(
             self.config.node.name,
             self.directory,
             self.boot,
-            self.records.engine.number(),
+            self.records.engine.commit_number(),
             self.node_state.incarnation,
-            self._messages,
+            self._message_count,
             acked_layout,
             self.standing.current,
         )
@@ -129,7 +129,7 @@ class NodeIdentity:
     def has_own_incarnation(self) -> bool:
         """True once this process has claimed an incarnation, which distinguishes its messages from
         the previous process's (`dynamo.kernel.replica.fences`)."""
-        return self.node_state.incarnation > self._loaded
+        return self.node_state.incarnation > self._stored_incarnation
 
     def traffic(self) -> TrafficReport:
         return self.metrics.traffic(self.clock.seconds())
@@ -140,7 +140,7 @@ class NodeIdentity:
         return tls + encode_version(self.protocol.release[1])
 
     def info(self, requester: str = "") -> NodeInfo:
-        """Return this node's `NodeInfo`. `Membership.answer_hello` completes it for peers.
+        """Return this node's `NodeInfo`. `Membership.handle_hello` completes it for peers.
 
         With a `requester`, per-member fields cover only that member, to keep the response small.
         """
@@ -166,16 +166,18 @@ class NodeIdentity:
             buckets=self.buckets.digest(),
             objects=objects,
             bytes=size,
-            seen={name: self.sightings.seen_of(name) for name in names if name in watermarks},
-            refill=self.refilling.progress(self.clock.seconds()) if node_state.refilling else None,
+            seen={name: self.sightings.watermarks_of(name) for name in names if name in watermarks},
+            refill=self.refilling.progress(self.clock.seconds())
+            if node_state.is_refilling
+            else None,
             layout=self.layout_store.layout.version,
             birth=self.layout_store.layout.birth,
             happened=self.journal.reports(),
-            uptime=round(self.clock.seconds() - self._began, 3),
+            uptime=round(self.clock.seconds() - self._started_at, 3),
             time=self.wall_clock(),
             copies=config.replication.n,
             version=__version__,
-            started=self._started,
+            started=self._wall_started_at,
             disk=self.disk_health.space_with_growth_rate(),
             traffic=self.traffic(),
             speed=self.speed,
@@ -183,7 +185,7 @@ class NodeIdentity:
             speaks=self.protocol.speaks,
             met=self.protocol.met,
             format=self.protocol.oldest,
-            disks=self.disks.listed if is_first(config.node.name) else (),
+            disks=self.disks.entries if is_first(config.node.name) else (),
             standing=self.standing.current,
             opened=self.opened,
             lost=self.lost,

@@ -13,7 +13,7 @@ from math import inf
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.kernel.gossip.swim.effects import Reminded
+from dynamo.kernel.gossip.swim.effects import ReminderReceived
 from dynamo.kernel.gossip.swim.member import Liveness
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.handshake import RETRY_S, Handshakes
@@ -25,7 +25,7 @@ from dynamo.text.phrases import format_names
 REFRESH_S = 1.0
 """Maximum time that a request waits for this node to refresh its metadata."""
 
-HEARD_S = 5.0
+REACHABLE_S = 5.0
 """Seconds after its last datagram or response for which a member counts as reachable."""
 
 
@@ -46,7 +46,7 @@ class LocalHealth:
     _complaints: dict[str, tuple[float, float]] = attrs.field(factory=dict)
     """For each member that cannot reach this node, the times of its first and last complaint."""
 
-    def reminded(self, effect: Reminded) -> None:
+    def handle_reminder(self, effect: ReminderReceived) -> None:
         """Handle a staleness or reachability notification by repeating all handshakes."""
         now = self.clock.seconds()
         if effect.is_unreachable:
@@ -70,14 +70,17 @@ class LocalHealth:
             if not layout.members or synced_count >= majority(len(layout.hosts)):
                 self.reminded_at = None
 
-    def why_behind(self, layout: Layout) -> str:
+    def stale_reason(self, layout: Layout) -> str:
         """Return why this node is too stale to serve clients, or "".
 
         A node in a minority partition keeps serving, since it has no way to catch up.
         """
         if self.reminded_at is None:
             return ""
-        if self.peers.unmet and self.clock.seconds() - self.reminded_at < REFRESH_S * 0.99:
+        if (
+            self.peers.awaiting_handshake
+            and self.clock.seconds() - self.reminded_at < REFRESH_S * 0.99
+        ):
             return ""  # Requests wait for the answers.
         peers = [self.peers.by_name.get(host) for host in layout.hosts if host != self.name]
         live_peers = [
@@ -109,7 +112,7 @@ class LocalHealth:
         peers = self.peers
         if peers.ahead or not peers.unmerged:
             return sorted(peers.ahead)
-        cutoff = self.clock.seconds() - HEARD_S
+        cutoff = self.clock.seconds() - REACHABLE_S
 
         def is_reachable(name: str) -> bool:
             peer = peers.by_name[name]

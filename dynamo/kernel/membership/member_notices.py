@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from dynamo.kernel.events import TOGETHER_S, Notice, Tell
+from dynamo.kernel.events import DEDUPLICATION_S, Notice, Notify
 from dynamo.kernel.gossip.swim.effects import MemberChanged, OperatorNotice
 from dynamo.kernel.gossip.swim.member import Liveness
 from dynamo.kernel.hosts import format_process, host_of, is_first
@@ -24,8 +24,8 @@ class MemberNotices:
     failure of a single process.
     """
 
-    def __init__(self, report_event: Tell, me: str = "") -> None:
-        self._tell = report_event
+    def __init__(self, report_event: Notify, me: str = "") -> None:
+        self._report_event = report_event
         self._running: dict[str, set[str]] = {host_of(me): {me}}
         """The processes of each host that are up."""
 
@@ -35,17 +35,17 @@ class MemberNotices:
         self._replaced: dict[str, tuple[float, set[str]]] = {}
         """Per host, when a disk replacement was last reported, and by which processes."""
 
-        self.died: dict[str, float] = {}
+        self.died_at: dict[str, float] = {}
         """When each member that is currently dead was declared dead."""
 
     def report_change(self, change: MemberChanged, now: float) -> bool:
         """Emit the event for a membership change at monotonic time `now`. Return False if none."""
-        notice = self._notice(change, now)
+        notice = self._make_notice(change, now)
         if notice is not None:
-            self._tell(notice)
+            self._report_event(notice)
         return notice is not None
 
-    def _notice(self, change: MemberChanged, now: float) -> Notice | None:
+    def _make_notice(self, change: MemberChanged, now: float) -> Notice | None:
         member = change.member
         old_record = change.before
         cause = change.cause
@@ -55,8 +55,8 @@ class MemberNotices:
             is_only_process = not live_processes - {member.name}
             down_since = self._down_since.pop(host, None)
             live_processes.add(member.name)
-            self.died.pop(member.name, None)
-            if change.event == "replaced" and self._is_new_replacement(member.name, now):
+            self.died_at.pop(member.name, None)
+            if change.event == "replaced" and self._claim_replacement(member.name, now):
                 message = f"{host} runs with a new disk. It copies its data from the other nodes."
                 return Notice("replaced", host, message, cause)
             if change.event == "returned" and is_only_process:
@@ -73,15 +73,15 @@ class MemberNotices:
             return (
                 None if live_processes else Notice("stopped", host, f"{host} was stopped.", cause)
             )
-        self.died[member.name] = now
+        self.died_at[member.name] = now
         message = f"{host} is down: it does not respond."
         return None if live_processes else Notice("died", host, message, cause)
 
-    def _is_new_replacement(self, name: str, now: float) -> bool:
+    def _claim_replacement(self, name: str, now: float) -> bool:
         """Return False if another process of the host has just reported the same disk
         replacement."""
         reported_at, names = self._replaced.get(host_of(name), (now, {name}))
-        if name in names or now - reported_at > TOGETHER_S:
+        if name in names or now - reported_at > DEDUPLICATION_S:
             self._replaced[host_of(name)] = now, {name}
             return True
         names.add(name)
@@ -123,7 +123,7 @@ class MemberEvent:
     event: str
     cause: str
 
-    def write(self, me: str, *, is_one_of_several: bool) -> None:
+    def write_to_log(self, me: str, *, is_one_of_several: bool) -> None:
         """Write the event to the log of the member `me`."""
         # Suspicions are usually brief, and a confirmed failure gets its own line.
         is_transient = self.event in ("changed", "suspected", "cleared")

@@ -18,7 +18,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.bounds import BoundedMap
 from dynamo.errors import NotReady
-from dynamo.kernel.gossip.congestion import compute_patience_s
+from dynamo.kernel.gossip.congestion import compute_silence_grace_s
 from dynamo.kernel.gossip.datagram_codec import BadDatagram, GossipCodec, decode_state, encode_state
 from dynamo.kernel.gossip.seeds import Seeds
 from dynamo.kernel.gossip.swim.effects import (
@@ -28,7 +28,7 @@ from dynamo.kernel.gossip.swim.effects import (
     OperatorNotice,
     PersistMembers,
     ProbeByStream,
-    Reminded,
+    ReminderReceived,
 )
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.gossip.swim.member import (
@@ -39,14 +39,14 @@ from dynamo.kernel.gossip.swim.member import (
     with_invited,
 )
 from dynamo.kernel.gossip.swim.messages import State
-from dynamo.kernel.gossip.swim.probing import Outcome
+from dynamo.kernel.gossip.swim.probing import ProbeOutcome
 from dynamo.kernel.gossip.udp import GossipProtocol
 from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.interfaces import Liveness as LivenessWord
 from dynamo.kernel.interfaces import MemberStatus, Peer, Replica
 from dynamo.kernel.membership.admission import NO_TESTIMONY, PeerAdmission
-from dynamo.kernel.membership.duplicate_node import has_to_yield
-from dynamo.kernel.membership.handshake import SOON_S, Handshakes
+from dynamo.kernel.membership.duplicate_node import check_for_clone
+from dynamo.kernel.membership.handshake import MIN_DELAY_S, Handshakes
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.membership.layout.progress import DISK_BLOCKER, FOLLOW_S
@@ -70,10 +70,10 @@ from dynamo.kernel.wire.protocol import BUCKET_RANGES, CONDITIONAL_WRITES, RESER
 from dynamo.log import make_logger
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.pause_detector import PauseDetector
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.worker_threads import Executor
 from dynamo.text.phrases import format_names
 
-EVENTS_KEPT = 100
+EVENTS_MAX = 100
 """Number of recent membership events retained."""
 APPEARED = frozenset(("joined", "returned", "replaced"))
 """Gossip events after which a member needs a new handshake."""
@@ -82,7 +82,7 @@ CATCH_UP_S = 5.0
 METADATA_S = 5.0
 """Seconds after which a request that waits for newer metadata is refused."""
 METADATA_POLL_S = 0.05
-STRANGERS_KEPT = 16
+FOREIGN_NODES_MAX = 16
 NOWHERE = "unknown.invalid:1"
 """An unroutable placeholder address for members not yet known to gossip."""
 
@@ -92,7 +92,7 @@ log = make_logger()
 class DataMover(Protocol):
     """The tasks that copy data for a change of the ring. `BackgroundTasks` implements it."""
 
-    def moving(self) -> TransferReport:
+    def transfer_report(self) -> TransferReport:
         """Return this node's progress in receiving its partitions during a ring change."""
 
 
@@ -108,7 +108,7 @@ class Membership:
     is_disk_failing = False
     """True if this node's disk is full or fails. The self-check sets it."""
 
-    _why_fewer = ""
+    _logged_shortfall = ""
     _stopped = False
     _stale_at = float("-inf")
     _local: Replica | None = None
@@ -130,7 +130,7 @@ class Membership:
         pauses: PauseDetector,
         timeout: float,
         rng: Random,
-        in_thread: Run,
+        in_thread: Executor,
         transfers: MemoryBudget,
     ) -> None:
         local_info = identity.info()
@@ -148,7 +148,7 @@ class Membership:
         self.transfers = transfers
         self._watchers: list[Callable[[str, LivenessWord], None]] = []
         self._ring_watchers: list[Callable[[], None]] = []
-        self.left: Deferred[None] = Deferred()
+        self.left_ring: Deferred[None] = Deferred()
         """Fires when this node has permanently left the ring and can be stopped."""
         ring_member = RingMember(local_info.name, local_info.zone, local_info.weight)
         empty_ring = Ring((), local_info.partitions, local_info.copies)
@@ -156,15 +156,15 @@ class Membership:
         self.layouts = LayoutService(
             ring_member, empty_ring, identity.layout_store, in_flight, rng, clock, self, in_thread
         )
-        self.events: deque[MemberEvent] = deque(maxlen=EVENTS_KEPT)
-        self.notices = MemberNotices(identity.journal.tell, local_info.name)
+        self.events: deque[MemberEvent] = deque(maxlen=EVENTS_MAX)
+        self.notices = MemberNotices(identity.journal.publish, local_info.name)
         self.gossip = GossipProtocol(swim, codec, clock, self)
         other_seeds = [
             seed for seed in identity.config.cluster.seeds if str(seed) != swim.me.address
         ]
         self._seeds = Seeds(other_seeds, clock, self, identity.config.listen.cluster)
         self.admission = PeerAdmission(identity, swim.lineages)
-        self.strangers: BoundedMap[str, tuple[str, float]] = BoundedMap(STRANGERS_KEPT)
+        self.foreign_nodes: BoundedMap[str, tuple[str, float]] = BoundedMap(FOREIGN_NODES_MAX)
         """The name and last contact of nodes of other clusters with this name, by address."""
         self.tcp_fallback = TcpFallback(
             self, timeout, local_info.cluster_name, self.admission, self.gossip.dropped
@@ -173,12 +173,12 @@ class Membership:
         self.handshakes = Handshakes(
             local_info, peers, protocol, self._buckets, clock, timeout, self
         )
-        self.own = LocalHealth(local_info.name, peers, self.handshakes, clock, timeout)
+        self.local_health = LocalHealth(local_info.name, peers, self.handshakes, clock, timeout)
         self.processes = HostMembers(
             ring_member, identity.config.node.processes, identity.disks, peers, protocol, clock
         )
         self.readiness = Readiness(
-            identity, self.gossip, self.layouts, self.own, self.admission, rng
+            identity, self.gossip, self.layouts, self.local_health, self.admission, rng
         )
         self._use_layout()
         pauses.watch(self._after_pause)
@@ -207,10 +207,10 @@ class Membership:
         self._local = local
         self._mover = mover
         for member in self._swim.remembered.possibly_restarted:
-            self.handshakes.meet(member, appeared=False)
+            self.handshakes.update_member(member, appeared=False)
             self.peers.expect_return(member.name)
         for member in self._swim.remembered.presumed_up:
-            self.handshakes.meet(member.with_liveness(Liveness.ALIVE), appeared=True)
+            self.handshakes.update_member(member.with_liveness(Liveness.ALIVE), appeared=True)
         self.gossip.join(self._seeds.addresses, is_complete=not self._seeds.unresolved)
         self.readiness.start()
         self._seeds.start()
@@ -249,8 +249,8 @@ class Membership:
     def joined(self) -> bool:
         return self.readiness.joined
 
-    def why_not_joined(self) -> str:
-        reason = self.readiness.why_not_joined()
+    def not_joined_reason(self) -> str:
+        reason = self.readiness.not_joined_reason()
         if reason and self.needs_seeds and (names := self._seeds.unresolved):
             reason += f" DNS has returned no address for {', '.join(names)}."
         return reason
@@ -258,20 +258,20 @@ class Membership:
     def fence(self) -> MessageOrigin | None:
         return self.origin() if self.identity.has_own_incarnation else None
 
-    def why_fewer_processes(self) -> str:
+    def process_shortfall_reason(self) -> str:
         """Return why some of this host's processes are not in the ring, or "". Primary member
         only."""
-        return self.processes.why_fewer(self.layout)
+        return self.processes.shortfall_reason(self.layout)
 
     def is_healthy(self, name: str) -> bool:
         peer = self.peers.by_name.get(name)
         return name == self.name if peer is None else peer.health is PeerHealth.READY
 
-    def is_doubtful(self, name: str) -> bool:
+    def is_suspected(self, name: str) -> bool:
         return self.peers.health(name) in (PeerHealth.HANDSHAKING, PeerHealth.SUSPECTED)
 
-    def may_answer(self, name: str) -> bool:
-        return self.is_doubtful(name) or name in self.peers.returning
+    def may_respond(self, name: str) -> bool:
+        return self.is_suspected(name) or name in self.peers.returning
 
     def replica(self, name: str) -> Replica:
         if name == self.name:
@@ -284,36 +284,44 @@ class Membership:
         return self.peers.hint_holders()
 
     def may_be_stale(self) -> bool:
-        return self._since_stale_s() < CATCH_UP_S or bool(self.peers.unmet) or self.gossip.is_mute
+        return (
+            self._since_stale_s() < CATCH_UP_S
+            or bool(self.peers.awaiting_handshake)
+            or self.gossip.is_mute
+        )
 
-    def may_lack_writes(self) -> bool:
+    def may_have_missed_writes(self) -> bool:
         return self._pauses.since_pause() < CATCH_UP_S or self.may_be_stale()
 
-    def patience_s(self) -> float:
+    def silence_grace_s(self) -> float:
         latencies = [peer.replica.latency for peer in self.peers.by_name.values()]
-        return compute_patience_s(latencies, self._clock.seconds())
+        return compute_silence_grace_s(latencies, self._clock.seconds())
 
     def may_be_read_early(self) -> bool:
         return self.layouts.may_be_read_early
 
     async def catch_up(self) -> None:
         started_at = self._clock.seconds()
-        if self.gossip.is_mute and not self.peers.unmet:
+        if self.gossip.is_mute and not self.peers.awaiting_handshake:
             self.handshakes.repeat_all()  # Peers may consider it dead and send it nothing.
-        while self.peers.unmet and not self._stopped:
+        while self.peers.awaiting_handshake and not self._stopped:
             # Another process pause restarts the timeout.
             remaining_s = REFRESH_S - min(self._clock.seconds() - started_at, self._since_stale_s())
-            if remaining_s < SOON_S:
+            if remaining_s < MIN_DELAY_S:
                 return
-            await self._handshake_with(sorted(self.peers.unmet), remaining_s)
+            await self._handshake_with(sorted(self.peers.awaiting_handshake), remaining_s)
 
-    def may_lack_metadata(self) -> bool:
-        return self.may_be_stale() or bool(self.own.list_unmerged(self.layout, self.gossip.heard))
+    def may_have_missed_metadata(self) -> bool:
+        return self.may_be_stale() or bool(
+            self.local_health.list_unmerged(self.layout, self.gossip.last_contact)
+        )
 
     async def require_metadata(self, *, needs_tcp: bool = False) -> None:
         deadline = self._clock.seconds() + METADATA_S
         await self.catch_up()
-        while names := self.own.list_unmerged(self.layout, self.gossip.heard, needs_tcp=needs_tcp):
+        while names := self.local_health.list_unmerged(
+            self.layout, self.gossip.last_contact, needs_tcp=needs_tcp
+        ):
             if self._clock.seconds() >= deadline:
                 raise NotReady(
                     f"{self.name} has not received the latest buckets and access keys from "
@@ -338,7 +346,7 @@ class Membership:
         if is_first_failure:
             self.gossip.report_request(name, False)
 
-    def remind(self, name: str) -> Deferred[None]:
+    def send_reminder(self, name: str) -> Deferred[None]:
         # A member that has just appeared most likely gets the change in a moment.
         is_older = self.protocol.version_of(name) <= RESERVED_DOTS
         is_unsupported = is_older and self.peers.health(name) is not PeerHealth.HANDSHAKING
@@ -362,7 +370,7 @@ class Membership:
     def members_after(self, revision: int) -> list[MemberStatus]:
         """Return the status of this node, and of members updated since this `peers.revision`."""
         local_status = member_status(self._swim.me, self.identity.info(), None, self.layout)
-        return [local_status, *self.peers.statuses(self.layout, self.gossip.heard, revision)]
+        return [local_status, *self.peers.statuses(self.layout, self.gossip.last_contact, revision)]
 
     async def refresh(self) -> None:
         await self._handshake_with(list(self.peers.by_name), REFRESH_S)
@@ -370,7 +378,11 @@ class Membership:
     async def _handshake_with(self, names: Sequence[str], timeout_s: float) -> None:
         """Handshake with those of these members that are up, waiting at most `timeout_s`."""
         states = [self.peers.by_name[name] for name in names]
-        handshakes = [self.handshakes.begin(peer) for peer in states if peer.health.is_asked]
+        handshakes = [
+            self.handshakes.ensure_handshake(peer)
+            for peer in states
+            if peer.health.receives_requests
+        ]
         all_handshakes = DeferredList(handshakes, consumeErrors=True)
         await all_handshakes.addTimeout(timeout_s, self._clock, lambda result, seconds: None)
 
@@ -393,25 +405,25 @@ class Membership:
             return
         if peer := self.peers.by_name.get(origin.name):
             self.identity.sightings.record_message(origin)
-            self.layouts.layout_heard(origin.name, origin.layout)
-            if standing is not None and standing.is_outdated and peer.health.is_asked:
-                self.handshakes.begin(peer)
+            self.layouts.fetch_if_newer(origin.name, origin.layout)
+            if standing is not None and standing.is_outdated and peer.health.receives_requests:
+                self.handshakes.ensure_handshake(peer)
 
-    def why_refused(self, origin: MessageOrigin | None, *, has_records: bool) -> str:
+    def refusal_reason(self, origin: MessageOrigin | None, *, has_records: bool) -> str:
         standing = None if origin is None else origin.standing
-        return self.admission.why_refused(standing, has_records=has_records)
+        return self.admission.refusal_reason(standing, has_records=has_records)
 
     def speaks_tls(self, name: str) -> bool:
         peer = self.peers.by_name.get(name)
         requires_tls = self.identity.config.cluster.tls.cert is not None
         return requires_tls or peer is None or peer.member.speaks_tls
 
-    def answer_hello(self, requester: str) -> NodeInfo:
+    def handle_hello(self, requester: str) -> NodeInfo:
         self.peers.expect_return(requester)
         if not self._is_reached:
             self._is_reached = True
             self.layouts.check_soon()
-        transfer_report = TransferReport() if self._mover is None else self._mover.moving()
+        transfer_report = TransferReport() if self._mover is None else self._mover.transfer_report()
         transfer_report = replace(transfer_report, blocker=self.blocker(self.name))
         is_older = UNKNOWN < self.protocol.version_of(requester) < BUCKET_RANGES
         return replace(
@@ -420,10 +432,10 @@ class Membership:
             moved=transfer_report,
             flooded=self.gossip.is_flooded,
             testimony=self.admission.testimonies.get(requester, NO_TESTIMONY),
-            outdated=self.readiness.why_outdated(),
+            outdated=self.readiness.outdated_reason(),
         )
 
-    def answer_exchange(self, body: bytes) -> bytes:
+    def handle_exchange(self, body: bytes) -> bytes:
         try:
             remote = decode_state(body, self.identity.config.cluster.name)
         except BadDatagram as error:
@@ -454,11 +466,11 @@ class Membership:
         return self._node_state.save_incarnation(self._swim.me.identity, incarnation)
 
     def save_members(self, effect: PersistMembers) -> None:
-        saving = self._node_state.save_remembered(effect.members, effect.addresses)
+        saving = self._node_state.save_members(effect.members, effect.addresses)
         log_format = "The list of members could not be stored for the next start: {f}"
         saving.addErrback(lambda f: log.error(log_format, f=f.value))
 
-    def probe(self, effect: ProbeByStream) -> Deferred[Outcome]:
+    def probe(self, effect: ProbeByStream) -> Deferred[ProbeOutcome]:
         return Deferred.fromCoroutine(self.tcp_fallback.probe(effect.member))
 
     def exchange_state(self, effect: ExchangeState, state: State) -> Deferred[State]:
@@ -471,15 +483,15 @@ class Membership:
         self.events.append(event)
         if not self.notices.report_change(effect, self._clock.seconds()):
             processes = self.layout.members_of(host_of(member.name))
-            event.write(self.name, is_one_of_several=len(processes) > 1)
+            event.write_to_log(self.name, is_one_of_several=len(processes) > 1)
         if effect.event == "reaped":
             if member.has_left:
                 self.peers.forget(member.name)
             return
         peer = self.peers.by_name.get(member.name)
         old_liveness = peer.member.liveness if peer is not None else None
-        self.handshakes.meet(member, appeared=effect.event in APPEARED)
-        self.layouts.layout_heard(member.name, member.layout)
+        self.handshakes.update_member(member, appeared=effect.event in APPEARED)
+        self.layouts.fetch_if_newer(member.name, member.layout)
         self.layouts.check_soon()
         self._notify_ring_watchers()
         if old_liveness is not member.liveness:
@@ -492,8 +504,8 @@ class Membership:
             clone_check.addErrback(lambda f: log.failure(log_format, failure=f))
             return
         if effect.code == "other_lineage":
-            is_known = effect.detail in self.strangers
-            self.strangers[effect.detail] = (effect.name, self._clock.seconds())
+            is_known = effect.detail in self.foreign_nodes
+            self.foreign_nodes[effect.detail] = (effect.name, self._clock.seconds())
             if is_known:
                 return
         log_notice(effect)
@@ -501,20 +513,20 @@ class Membership:
             # While others suspected this node, they may have stored hints for it.
             self.handshakes.expect_hints_from_all()
         if effect.code == "name_contended":
-            self.readiness.contended = (
+            self.readiness.name_conflict = (
                 f"Another live node at {effect.detail} is named {effect.name!r} too. Give each "
                 "node its own node.name."
             )
 
     async def _yield_if_duplicate(self, address: str) -> None:
         """Stop serving if an older clone of this node is running at `address`."""
-        if await has_to_yield(self.identity, self.dial("", address), address):
+        if await check_for_clone(self.identity, self.dial("", address), address):
             winner = replace(self.identity.member(), address=address)
             self.gossip_stopped(GossipStopped("name_taken", winner))
             self.gossip.stop()
 
-    def reminded(self, effect: Reminded) -> None:
-        self.own.reminded(effect)
+    def handle_reminder(self, effect: ReminderReceived) -> None:
+        self.local_health.handle_reminder(effect)
 
     def gossip_stopped(self, effect: GossipStopped) -> None:
         self.admission.is_displaced = effect.cause != "left"
@@ -523,19 +535,19 @@ class Membership:
             self._fence_directory(effect.winner.address)
         elif effect.cause == "name_taken":
             location = f" at {effect.winner.address}" if effect.winner is not None else ""
-            self.readiness.trouble = (
+            self.readiness.stop_reason = (
                 f"The name {self.name!r} belongs to another node{location}. This node serves no "
                 "more requests. Stop it. It can join again under another node.name, with "
                 "node.data_dir set to a new directory. Keep the old directory."
             )
-            log.critical("{why}", why=self.readiness.trouble)
+            log.critical("{why}", why=self.readiness.stop_reason)
         elif self._stop_announced is not None and not self._stop_announced.called:
             self._stop_announced.callback(None)
 
     def _fence_directory(self, successor: str) -> None:
         """Stop serving for good, because the node at the address `successor` has the name."""
-        self.readiness.trouble = describe_replacement(self.identity.config, successor)
-        log.critical("{why} This node serves no more requests.", why=self.readiness.trouble)
+        self.readiness.stop_reason = describe_replacement(self.identity.config, successor)
+        log.critical("{why} This node serves no more requests.", why=self.readiness.stop_reason)
         self.handshakes.stop()
         saving = self.identity.standing.save_successor(successor)
         log_format = "This node could not store that it was replaced: {f}"
@@ -553,19 +565,19 @@ class Membership:
         if (hello.layout, hello.birth) > self.layout.order:
             await self.layouts.fetch(replica)
 
-    def caught_up_with(self, name: str) -> None:
-        self.own.record_sync(name, self.layout)
+    def record_sync(self, name: str) -> None:
+        self.local_health.record_sync(name, self.layout)
 
-    def complain(self, name: str) -> None:
+    def report_unreachable(self, name: str) -> None:
         """Notify a member that its TCP port is unreachable, unless the fault is probably local."""
-        if not self.own.is_outbound_blocked or len(self.peers.by_name) == 1:
-            self.gossip.complain(name)
+        if not self.local_health.is_outbound_blocked or len(self.peers.by_name) == 1:
+            self.gossip.report_unreachable(name)
 
     def _after_exchange(self, remote: State) -> State:
         """Follow a gossip push-pull with a handshake, as anti-entropy for bucket metadata."""
         peer = self.peers.by_name.get(remote.origin.name)
         if peer is not None and peer.health.has_handshake:
-            self.handshakes.begin(peer)
+            self.handshakes.ensure_handshake(peer)
         elif remote.origin.name == self.name:
             self._clock.callLater(0, self._start_if_alone)  # Gossip handles the state first.
         return remote
@@ -575,7 +587,7 @@ class Membership:
         peer = self.peers.by_name.get(name)
         if peer is not None:
             for watcher in self._watchers:
-                watcher(name, "dead" if peer.is_unusable else peer.member.liveness.word)  # type: ignore[arg-type]
+                watcher(name, "dead" if peer.is_unusable else peer.member.liveness.label)  # type: ignore[arg-type]
 
     def update_readiness(self, peer: PeerState | None) -> None:
         self.readiness.update(peer)
@@ -589,14 +601,14 @@ class Membership:
         if name != self.name:
             peer = self.peers.by_name.get(name)
             return "" if peer is None else peer.blocker
-        if self.own.is_outbound_blocked:
+        if self.local_health.is_outbound_blocked:
             return "its TCP connections to most other members fail"
         is_stuck = self.is_disk_failing or self.layouts.is_stuck or self.gossip.mute_s > FOLLOW_S
         return DISK_BLOCKER if is_stuck else ""
 
-    def ask_again(self, name: str) -> None:
+    def poll_member(self, name: str) -> None:
         if self.peers.health(name) is PeerHealth.READY:
-            self.handshakes.begin(self.peers.by_name[name])
+            self.handshakes.ensure_handshake(self.peers.by_name[name])
 
     def is_reached(self) -> bool:
         return self._is_reached
@@ -612,21 +624,21 @@ class Membership:
         # The first release does not list removed members: it skips any leaving member that is down.
         if not self.protocol.has_first_release:
             return layout
-        records = [self.record(name) for name in layout.names() if layout.leaves_by_itself(name)]
+        records = [self.record(name) for name in layout.names() if layout.is_decommissioning(name)]
         return layout.with_removed(r.name for r in records if r and r.liveness != Liveness.ALIVE)
 
     def invite_processes(self) -> None:
         if is_first(self.name) and (self._swim.joined or self.layout.version):
             me = self._swim.me
-            invited_count = self.processes.invited(self.layout)
-            disks_digest = digest_disks(self.identity.disks.listed)
+            invited_count = self.processes.invited_count(self.layout)
+            disks_digest = digest_disks(self.identity.disks.entries)
             if (invited_count, disks_digest) != (me.invited, me.disks_digest):
                 meta = with_disks_digest(with_invited(me.meta, invited_count), disks_digest)
                 self.update_description(meta=meta)
-            reason = self.why_fewer_processes()
-            if reason and reason != self._why_fewer:
+            reason = self.process_shortfall_reason()
+            if reason and reason != self._logged_shortfall:
                 log.warn("{why}", why=reason)
-            self._why_fewer = reason
+            self._logged_shortfall = reason
 
     def update_description(self, **changes: Any) -> None:
         if not self._stopped and self._stop_announced is None:
@@ -635,7 +647,7 @@ class Membership:
     def layout_changed(self, out: bool, has_handed_over: bool) -> None:
         self._use_layout()
         self._notify_ring_watchers()
-        if out and not self.left.called:
+        if out and not self.left_ring.called:
             self.has_handed_over = has_handed_over
             reason = (
                 "because it has left. The other members have all its data."
@@ -645,7 +657,7 @@ class Membership:
             )
             if is_first(self.name):
                 reason += " To let it join again, set node.data_dir to a new directory."
-            self.readiness.trouble = f"{self.name} is not in the ring any more, {reason}"
-            log.info("{why}", why=self.readiness.trouble)
+            self.readiness.stop_reason = f"{self.name} is not in the ring any more, {reason}"
+            log.info("{why}", why=self.readiness.stop_reason)
             self.gossip.update_description(role=Role.LEAVING)
-            self.left.callback(None)
+            self.left_ring.callback(None)

@@ -25,7 +25,7 @@ class PeerHealth(Enum):
     """The member's data directory is outdated, so its requests go to fallback nodes."""
 
     @property
-    def is_asked(self) -> bool:
+    def receives_requests(self) -> bool:
         """True if requests go to the member, and work may wait for it."""
         return self not in (PeerHealth.DOWN, PeerHealth.UNREACHABLE, PeerHealth.OUTDATED)
 
@@ -34,7 +34,7 @@ class PeerHealth(Enum):
         """True if a handshake has succeeded since the member was last down or unreachable."""
         return self in (PeerHealth.READY, PeerHealth.SUSPECTED)
 
-    def after(self, observation: Observation) -> PeerHealth:
+    def next_state(self, observation: Observation) -> PeerHealth:
         """Return the next state after an observation."""
         return TRANSITIONS[observation].get(self, self)
 

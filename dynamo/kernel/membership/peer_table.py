@@ -42,24 +42,24 @@ class PeerState:
     """When the member stopped responding over TCP, or None."""
     failure: str = ""
     """The reason why the last handshake failed, or "" if it did not."""
-    asked: bool = False
+    handshake_attempted: bool = False
     """True if a handshake was attempted since the member appeared or this node last became
     stale."""
     stopped_without_hints: bool = False
     """True if the member stopped with no hints for this node, and has not responded since."""
-    silent: bool = False
+    is_silent: bool = False
     """True if the last `hello` was sent but got no response."""
-    asking: Deferred[None] | None = None
+    handshake: Deferred[None] | None = None
     """Fires when the running handshake ends. None if there is none."""
     timer: IDelayedCall | None = None
     """The timer for the next handshake."""
-    appeared: int = 0
+    appearances: int = 0
     """Number of times that the member has appeared or come back."""
-    missed: int = 0
+    invalidations: int = 0
     """Counts this node's pauses and suspicions, each of which invalidates handshakes in flight."""
     suspected_until: float = 0.0
     """Time until which the member is not relied on, because a request to it failed."""
-    speaks: tuple[int, int] | None = None
+    protocol_range: tuple[int, int] | None = None
     """The member's supported protocol range, or None if unknown."""
     problem: str = ""
     """The reason why the member cannot belong to this cluster, or "" if it can."""
@@ -67,7 +67,7 @@ class PeerState:
     """`PeerTable.revision` at this member's last update."""
     hello_times: tuple[float, float] = (0.0, 0.0)
     """Monotonic send and receive times of the last `hello`."""
-    outdated: str = ""
+    outdated_reason: str = ""
     """The last `NodeInfo.outdated`."""
     testimony: Testimony = attrs.field(factory=Testimony)
     """The last `NodeInfo.testimony`."""
@@ -95,7 +95,7 @@ class PeerState:
             return "its data directory is outdated"
         return self.info.moved.blocker if self.info is not None and self.is_running else ""
 
-    def clock_ahead(self, wall_time: float, now: float) -> float:
+    def clock_offset(self, wall_time: float, now: float) -> float:
         """Return the member's clock offset (positive if ahead), net of round-trip uncertainty.
 
         `wall_time` and `now` are this node's wall clock and monotonic time.
@@ -107,7 +107,7 @@ class PeerState:
         return nearest_to_zero(raw_offset - received_at, raw_offset - sent_at)
 
     @property
-    def lacks_actor(self) -> bool:
+    def is_missing_actor(self) -> bool:
         """True if the member has not reported an actor id yet."""
         return self.info is None or not self.info.actor
 
@@ -119,7 +119,7 @@ class PeerState:
     def can_join(self, layout: Layout) -> bool:
         """Return True if the member has a handshake, an actor id and exactly this layout
         version."""
-        has_actor = self.health.has_handshake and not self.lacks_actor
+        has_actor = self.health.has_handshake and not self.is_missing_actor
         return has_actor and self.member.layout == layout.version
 
 
@@ -150,11 +150,11 @@ class PeerTable:
         """Names of the members that hold hints for this node, or may hold some."""
         self._sorted_holders: tuple[str, ...] | None = ()
         """Sorted cache of `_holders`, or None if invalidated."""
-        self.unmet: set[str] = set()
+        self.awaiting_handshake: set[str] = set()
         """Live members with a handshake outstanding, which may have newer bucket metadata."""
         self.unmerged: set[str] = set()
         """Members whose bucket table this node has not merged since they appeared, or since it
-        last became stale. Unlike in `unmet`, a failed handshake does not count."""
+        last became stale. Unlike in `awaiting_handshake`, a failed handshake does not count."""
         self.ahead: set[str] = set()
         """Members from which this node is receiving newer bucket states."""
         self.returning: set[str] = set()
@@ -188,9 +188,9 @@ class PeerTable:
             self.by_name[member.name] = peer
         peer.member = member
         self._protocol.update_from_gossip(member)
-        self.revise(peer)
+        self.bump_revision(peer)
         if not member.is_running:
-            self.unmet.discard(member.name)
+            self.awaiting_handshake.discard(member.name)
             self.unmerged.add(member.name)
             if peer.health.has_handshake:
                 peer.stopped_without_hints = _has_stopped(peer) and member.name not in self._holders
@@ -198,11 +198,11 @@ class PeerTable:
             return peer
         if appeared or peer.health is PeerHealth.DOWN:
             self._end_return(member.name)
-            peer.appeared += 1
+            peer.appearances += 1
             self.unmerged.add(member.name)
             peer.suspected_until = 0.0
             peer.failing_since = None
-            self.unmet.add(member.name)
+            self.awaiting_handshake.add(member.name)
             self.apply(peer, Observation.APPEARED)
         if member.liveness is Liveness.SUSPECT:
             self.apply(peer, Observation.FAILED)
@@ -231,16 +231,20 @@ class PeerTable:
         old_health = peer.health
         was_unusable = peer.is_unusable
         for observation in observations:
-            peer.health = peer.health.after(observation)
+            peer.health = peer.health.next_state(observation)
         self.update_hint_holder(peer)
         if peer.health is old_health:
             return
         self.health_revision += 1
         if was_unusable or peer.is_unusable:
-            self.revise(peer)
+            self.bump_revision(peer)
         # A member that stops still answers what it has received.
-        if old_health.is_asked and not peer.health.is_asked and not _has_stopped(peer):
-            self._clock.callLater(0, peer.replica.give_up)
+        if (
+            old_health.receives_requests
+            and not peer.health.receives_requests
+            and not _has_stopped(peer)
+        ):
+            self._clock.callLater(0, peer.replica.fail_pending)
 
     def update_hint_holder(self, peer: PeerState) -> None:
         """Recompute whether a member may hold hints for this node."""
@@ -254,7 +258,7 @@ class PeerTable:
         """Remove a member that has permanently left."""
         self.by_name.pop(name, None)
         self._protocol.forget(name)
-        self.unmet.discard(name)
+        self.awaiting_handshake.discard(name)
         self.unmerged.discard(name)
         self._holders.discard(name)
         self._sorted_holders = None
@@ -277,7 +281,7 @@ class PeerTable:
         least half of the live hosts have responded.
         """
         live_peers = [peer for peer in self.by_name.values() if peer.is_running]
-        usable_peers = [peer for peer in live_peers if peer.health.is_asked]
+        usable_peers = [peer for peer in live_peers if peer.health.receives_requests]
         if any(peer.info is None or peer.problem for peer in usable_peers):
             return False
         usable_hosts = {host_of(peer.member.name) for peer in usable_peers}
@@ -287,20 +291,20 @@ class PeerTable:
         return all(
             newest_layout >= min(peer.member.layout, 1)
             for peer in live_peers
-            if not peer.health.is_asked
+            if not peer.health.receives_requests
         )
 
     def unreachable(self) -> list[PeerState]:
         """Return the members that are up, and whose TCP port does not answer."""
         return [peer for peer in self.by_name.values() if peer.health is PeerHealth.UNREACHABLE]
 
-    def why_waiting(self, *, named: bool, joined: bool) -> str:
+    def wait_reason(self, *, has_actor: bool, joined: bool) -> str:
         """Return a sentence that says why this node does not serve yet.
 
-        `named` is True if this node has an actor, and `joined` if gossip has found a cluster.
+        `has_actor` is True if this node has an actor, and `joined` if gossip has found a cluster.
         """
         problem = self.release_problem()
-        if not named:
+        if not has_actor:
             problems = (peer.problem for peer in self.by_name.values() if peer.problem)
             problem = next(problems, "")
         if problem:
@@ -323,9 +327,9 @@ class PeerTable:
         """
         oldest, newest = self._protocol.release
         members = [
-            (peer.speaks, peer.problem)
+            (peer.protocol_range, peer.problem)
             for peer in self.by_name.values()
-            if peer.is_running and peer.speaks is not None
+            if peer.is_running and peer.protocol_range is not None
         ]
         too_old = [problem for versions, problem in members if versions[1] < oldest]
         too_new = [problem for versions, problem in members if newest < versions[0]]
@@ -345,7 +349,7 @@ class PeerTable:
         for peer in self.by_name.values():
             member = peer.member
             hello = peer.info
-            if not peer.health.is_asked or not (is_first(member.name) or member.layout):
+            if not peer.health.receives_requests or not (is_first(member.name) or member.layout):
                 continue
             if hello is None or not hello.actor or peer.problem or hello.layout:
                 return []
@@ -359,7 +363,7 @@ class PeerTable:
         return [
             name
             for name, peer in self.by_name.items()
-            if peer.member.layout and not peer.health.is_asked
+            if peer.member.layout and not peer.health.receives_requests
         ]
 
     def joiners(self, layout: Layout) -> dict[RingMember, bool]:
@@ -371,24 +375,24 @@ class PeerTable:
         return {
             RingMember(member.name, member.zone, member.weight): peer.can_join(layout)
             for peer in self.by_name.values()
-            if peer.health.is_asked
+            if peer.health.receives_requests
             and (member := peer.member).role is Role.JOINING
             and is_first(member.name)
             and not peer.problem
-            and not layout.knows(member.name)
+            and not layout.has_member(member.name)
         }
 
-    def revise(self, peer: PeerState) -> None:
+    def bump_revision(self, peer: PeerState) -> None:
         """Mark a member's state as updated."""
         self.revision += 1
         peer.revision = self.revision
 
-    def listed(self, layout: Layout) -> list[PeerState]:
+    def visible_peers(self, layout: Layout) -> list[PeerState]:
         """Return the members shown to operators: those that are up or in the layout."""
         return [
             peer
             for name, peer in self.by_name.items()
-            if peer.is_running or layout.knows(name) or not layout.version
+            if peer.is_running or layout.has_member(name) or not layout.version
         ]
 
     def statuses(
@@ -400,7 +404,7 @@ class PeerTable:
         """
         now = self._clock.seconds()
         statuses = []
-        for peer in self.listed(layout):
+        for peer in self.visible_peers(layout):
             if peer.revision > after_revision:
                 name = peer.member.name
                 silence_s = round(now - last_contact[name], 3) if name in last_contact else None
@@ -426,11 +430,11 @@ class PeerTable:
         """
         is_unknown = not (peer.health.has_handshake or peer.stopped_without_hints)
         return (
-            peer.health.is_asked
-            and self._layout.knows(peer.member.name)
+            peer.health.receives_requests
+            and self._layout.has_member(peer.member.name)
             and (
                 (is_unknown and peer.member.role is not Role.JOINING)
-                or not peer.asked
+                or not peer.handshake_attempted
                 or bool(peer.info is not None and peer.info.hints.get(self.name, 0))
             )
         )
@@ -460,7 +464,7 @@ def member_status(
         cluster=member.address,
         zone=member.zone,
         weight=member.weight,
-        liveness=member.liveness.word,  # type: ignore[arg-type]
+        liveness=member.liveness.label,  # type: ignore[arg-type]
         role=layout.role(member.name),
         incarnation=member.incarnation,
         objects=hello.objects if hello else 0,

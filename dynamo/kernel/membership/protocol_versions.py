@@ -36,7 +36,7 @@ log = make_logger()
 class ProtocolVersions:
     """Tracks the protocol versions of this node and the other members.
 
-    `release` is the range that this release supports. `retaining` is `BucketTable.retaining`.
+    `release` is the range that this release supports. `retaining` is `BucketTable.retaining_names`.
     """
 
     def __init__(
@@ -52,43 +52,47 @@ class ProtocolVersions:
         self.release = release
         self._store = store
         self._layouts = layouts
-        self._raised, known_versions = store.load()
+        self._stored_minimum, known_versions = store.load()
         self._members = known_versions.members
         self.met = known_versions.met
         """The protocol versions older than release 0.2.0 that this cluster has ever run."""
-        self._counted: Layout | None = None
+        self._cached_layout: Layout | None = None
         """The layout for which the common protocol version is cached; None if invalidated."""
-        self._common = UNKNOWN
+        self._common_version = UNKNOWN
         self._is_saving = self._is_unsaved = False
 
     @property
     def oldest(self) -> int:
         """The permanent minimum protocol version that this node requires of members."""
-        return max(self.release[0], self._raised)
+        return max(self.release[0], self._stored_minimum)
 
     @property
-    def _needed(self) -> int:
+    def _required_version(self) -> int:
         """The minimum protocol version that the features now in use require, or `UNKNOWN`."""
-        return max(self._needed_by_ring, RETAINED_BUCKETS if self._retaining else UNKNOWN)
+        return max(self._required_by_ring, RETAINED_BUCKETS if self._retaining else UNKNOWN)
 
     @property
-    def _needed_by_ring(self) -> int:
+    def _required_by_ring(self) -> int:
         """The minimum protocol version, raised while the ring has evicted members, or multi-process
         or multi-disk hosts."""
         layout = self._layouts.layout
         if layout.evicted:
-            return max(self._raised, EVICTIONS)
+            return max(self._stored_minimum, EVICTIONS)
         if layout.balances_fragments:
-            return max(self._raised, BALANCED_FRAGMENTS)
+            return max(self._stored_minimum, BALANCED_FRAGMENTS)
         process_version = HOSTS_AND_FEEDS if layout.has_secondary_members else UNKNOWN
-        return max(self._raised, DISK_SIZES if layout.has_disks else process_version)
+        return max(self._stored_minimum, DISK_SIZES if layout.has_disks else process_version)
 
     @property
     def speaks(self) -> tuple[int, int]:
         """The protocol range that this node advertises."""
         # Protocol 2 nodes identify as version 1, and must not reject this node as too new.
-        is_hidden = self._needed <= RESERVED_DOTS
-        return self.release if is_hidden else (max(self.oldest, self._needed), self.release[1])
+        is_hidden = self._required_version <= RESERVED_DOTS
+        return (
+            self.release
+            if is_hidden
+            else (max(self.oldest, self._required_version), self.release[1])
+        )
 
     @property
     def has_first_release(self) -> bool:
@@ -112,11 +116,11 @@ class ProtocolVersions:
         unknown or there is no ring, and always True after `raise_oldest(version)`.
         """
         layout = self._layouts.layout
-        if layout is not self._counted:
-            self._counted = layout
+        if layout is not self._cached_layout:
+            self._cached_layout = layout
             common_version = min(map(self.version_of, layout.names()), default=UNKNOWN)
-            self._common = max(common_version, self._needed_by_ring)
-        return version <= self._common or version <= self._raised
+            self._common_version = max(common_version, self._required_by_ring)
+        return version <= self._common_version or version <= self._stored_minimum
 
     def members_before(self, version: int) -> list[str]:
         """Return the ring members that are not known to support protocol `version`."""
@@ -138,17 +142,17 @@ class ProtocolVersions:
         would damage. It costs one commit the first time, and nothing later. The other members
         follow at their next handshake with this node. Raises `StorageFault`.
         """
-        if version > self._raised:
-            await self._store.save_oldest(version)
-            self._raised = max(self._raised, version)
-            self._counted = None
+        if version > self._stored_minimum:
+            await self._store.save_min_version(version)
+            self._stored_minimum = max(self._stored_minimum, version)
+            self._cached_layout = None
 
     def is_refused(self, name: str) -> bool:
         """Return True if a member's protocol version is known to be below the required minimum."""
-        required_version = self._needed
+        required_version = self._required_version
         return required_version > UNKNOWN and UNKNOWN < self.version_of(name) < required_version
 
-    def why_incompatible(self, hello: NodeInfo, local_release: str) -> str:
+    def incompatibility_reason(self, hello: NodeInfo, local_release: str) -> str:
         """Return why this member's release is incompatible with this node, or ""."""
         (oldest, newest) = hello.versions
         release_clause = f"runs release {hello.version or '0.1'}"
@@ -168,23 +172,23 @@ class ProtocolVersions:
                 f"{release_clause}, which would free the data of deleted and undeleted buckets; "
                 f"upgrade it to release {local_release}, or purge those buckets first"
             )
-        if newest < self._needed and self._layouts.layout.evicted:
+        if newest < self._required_version and self._layouts.layout.evicted:
             return (
                 f"{release_clause}, which cannot work with evicted members; upgrade it to release "
                 f"{local_release}, or first remove them as `dynamo doctor` advises"
             )
-        if newest < self._needed and self._layouts.layout.balances_fragments:
+        if newest < self._required_version and self._layouts.layout.balances_fragments:
             return (
                 f"{release_clause}, which cannot compute the placement of a cluster that was "
                 "created with several disks by a later release; upgrade it to release "
                 f"{local_release}"
             )
-        if newest < self._needed and self._layouts.layout.has_disks:
+        if newest < self._required_version and self._layouts.layout.has_disks:
             return (
                 f"{release_clause}, which cannot work with hosts that have several disks; upgrade "
                 f"it to release {local_release}"
             )
-        if newest < self._needed:
+        if newest < self._required_version:
             return (
                 f"{release_clause}, which cannot work with hosts that have several processes; "
                 f"upgrade it to release {local_release}, or set node.processes to 1 on all hosts "
@@ -213,9 +217,9 @@ class ProtocolVersions:
         )
         if legacy_versions != self.met:
             self.met = legacy_versions
-            self._counted = None
+            self._cached_layout = None
             self._save()
-        if self.oldest < hello.format <= self.release[1] and self._layouts.layout.knows(
+        if self.oldest < hello.format <= self.release[1] and self._layouts.layout.has_member(
             member.name
         ):
             with suppress(StorageFault):  # The next handshake tries again.
@@ -223,21 +227,23 @@ class ProtocolVersions:
 
     def forget(self, name: str) -> None:
         if self._members.pop(name, None) is not None:
-            self._counted = None
+            self._cached_layout = None
             self._save()
 
     def _likely_version(self) -> int:
         """Guess the protocol of a pre-0.2.0 member before its handshake; only one is in use at a
         time."""
         is_first = self.has_had_first_release and RESERVED_DOTS not in self.met
-        return FORWARDED_WRITES if is_first and self._raised < RESERVED_DOTS else RESERVED_DOTS
+        return (
+            FORWARDED_WRITES if is_first and self._stored_minimum < RESERVED_DOTS else RESERVED_DOTS
+        )
 
     def _set_version(self, member: MemberRecord, newest: int) -> None:
         member_version = self._members.get(member.name)
         has_changed = member_version is None or member_version.newest != newest
         self._members[member.name] = MemberVersion(newest, member.identity, member.incarnation)
         if has_changed:
-            self._counted = None
+            self._cached_layout = None
             self._save()
 
     def _save(self) -> None:
@@ -245,9 +251,9 @@ class ProtocolVersions:
         self._is_unsaved = self._is_saving
         if not self._is_saving:
             self._is_saving = True
-            self._store.save_members(KnownVersions(self._members, self.met)).addBoth(self._saved)
+            self._store.save_members(KnownVersions(self._members, self.met)).addBoth(self._on_saved)
 
-    def _saved(self, failure: Failure | None) -> None:
+    def _on_saved(self, failure: Failure | None) -> None:
         self._is_saving = False
         if failure is not None:
             log.debug("The versions of the members were not stored: {why}", why=failure.value)

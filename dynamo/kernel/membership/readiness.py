@@ -26,7 +26,7 @@ from dynamo.kernel.wire.protocol import NUMBERED_PURGES
 from dynamo.log import make_logger
 from dynamo.text.phrases import format_names
 
-SEEDS_S = 10.0
+SEED_WAIT_S = 10.0
 """Seconds that a single-member ring waits for its seeds at startup before serving without them."""
 
 log = make_logger()
@@ -35,16 +35,16 @@ log = make_logger()
 class Readiness:
     """Drives a process through startup and decides whether it may serve requests."""
 
-    trouble = ""
+    stop_reason = ""
     """Why this node has permanently stopped serving, or ""."""
 
-    contended = ""
+    name_conflict = ""
     """The error message if another live node uses this node's name, or ""."""
 
     outdated_detail = ""
     """Why the recovery of an outdated data directory waits, or ""."""
 
-    _began = _stopped = _is_alone = False
+    _has_started = _stopped = _is_alone = False
 
     def __init__(
         self,
@@ -59,12 +59,12 @@ class Readiness:
         self._swim = gossip.swim
         self._node_state = identity.node_state
         self._layouts = layouts
-        self._own = local_health
+        self._local_health = local_health
         self._peers = local_health.peers
         self._name = local_health.name
         self._admission = admission
-        self._opened = identity.standing.current
-        self._was_recovering = identity.node_state.refilling
+        self._initial_standing = identity.standing.current
+        self._was_recovering = identity.node_state.is_refilling
         self._actors = ActorAllocator(self._node_state, identity.config, identity.clock, rng)
         initial_origin = identity.origin(layouts.acked_version)
         self.rollback = RollbackDetector(initial_origin, identity, gossip, rng)
@@ -74,7 +74,7 @@ class Readiness:
         self.update()
         self._layouts.start()
         if self._layouts.layout.names() == (self._name,):
-            self._identity.clock.callLater(SEEDS_S, self._start_without_seeds)
+            self._identity.clock.callLater(SEED_WAIT_S, self._start_without_seeds)
 
     def stop(self) -> None:
         self._stopped = True
@@ -83,37 +83,41 @@ class Readiness:
     @property
     def joined(self) -> bool:
         """True if this node may serve requests."""
-        if self._own.reminded_at is not None and self._own.why_behind(self._layouts.layout):
+        if self._local_health.reminded_at is not None and self._local_health.stale_reason(
+            self._layouts.layout
+        ):
             return False
-        is_ready = self._began and not self.trouble and self._layouts.is_current
+        is_ready = self._has_started and not self.stop_reason and self._layouts.is_current
         return is_ready and self._layouts.layout.version > 0 and not self._admission.is_outdated
 
-    def why_outdated(self) -> str:
+    def outdated_reason(self) -> str:
         """Return what an outdated data directory means for this node, or ""."""
         if not self._admission.is_outdated:
             return ""
         detail = self.outdated_detail or "It compares its files with the other owners."
         return f"{OUTDATED.format(name=self._name)} {detail}"
 
-    def why_not_joined(self) -> str:
+    def not_joined_reason(self) -> str:
         """Return a human-readable reason why this node is not ready, or ""."""
-        if self.trouble:
-            return self.trouble
+        if self.stop_reason:
+            return self.stop_reason
         if self.joined:
             return ""
-        if reason := self.why_outdated() or self._own.why_behind(self._layouts.layout):
+        if reason := self.outdated_reason() or self._local_health.stale_reason(
+            self._layouts.layout
+        ):
             return reason
-        if self.contended and not self._swim.joined:
-            return self.contended
+        if self.name_conflict and not self._swim.joined:
+            return self.name_conflict
         if not (is_first(self._name) or self._swim.joined or self._layouts.layout.version):
             return (
                 f"This process waits until {host_of(self._name)} has found its cluster, and all "
                 "members run this release."
             )
-        if reason := self._actors.fault.why:
+        if reason := self._actors.fault.last_error:
             return f"{self._name} cannot store its own state, so it cannot join. {reason}"
-        if self._began and not self._layouts.layout.version:
-            if self._own.is_inbound_blocked:
+        if self._has_started and not self._layouts.layout.version:
+            if self._local_health.is_inbound_blocked:
                 return f"TCP connections to {self._swim.me.address} fail, so {self._name} waits."
             absent_members = self._peers.absent_cluster()
             if absent_members:
@@ -123,7 +127,9 @@ class Readiness:
                     "If a node is permanently lost, start an empty one with its name."
                 )
             return "No cluster exists yet. The live node whose name comes first will bootstrap it."
-        return self._peers.why_waiting(named=bool(self._node_state.actor), joined=self._swim.joined)
+        return self._peers.wait_reason(
+            has_actor=bool(self._node_state.actor), joined=self._swim.joined
+        )
 
     def may_propose(self) -> bool:
         """Return True if this node may propose layouts."""
@@ -131,9 +137,12 @@ class Readiness:
         # start. An operator may remove those that are gone for good.
         has_cluster = self._swim.joined or self._layouts.layout.version > 0
         # An unreachable node could store no replicas, so it must not bootstrap or join a ring.
-        is_useless = not self._layouts.layout.knows(self._name) and self._own.is_inbound_blocked
+        is_useless = (
+            not self._layouts.layout.has_member(self._name)
+            and self._local_health.is_inbound_blocked
+        )
         is_useless = is_useless or self._admission.is_outdated
-        return self._began and not self.trouble and has_cluster and not is_useless
+        return self._has_started and not self.stop_reason and has_cluster and not is_useless
 
     def update(self, peer: PeerState | None = None) -> None:
         """Advance startup after an update of `peer` (None: any member).
@@ -142,45 +151,47 @@ class Readiness:
         """
         updated_peers = [peer] if peer is not None else self._peers.by_name.values()
         for hello in (hellos := [peer.info for peer in updated_peers if peer.info is not None]):
-            self._actors.note(hello.name, hello.actor)
+            self._actors.record_actor(hello.name, hello.actor)
         if self._node_state.actor:
             has_cluster = self._swim.joined or self._peers.by_name or self._is_alone
-            had_started = self._began
+            had_started = self._has_started
             is_ready = had_started or (
                 has_cluster
-                and self._peers.all_running(lambda peer: peer.asked)
+                and self._peers.all_running(lambda peer: peer.handshake_attempted)
                 and not self._peers.release_problem()
             )
             all_responded = not self._is_alone and self._peers.all_running(
-                lambda peer: not peer.silent
+                lambda peer: not peer.is_silent
             )
             has_silent_peer = is_ready and not had_started and not all_responded
-            if renewal := self.rollback.renew_epoch_if_reset(hellos, silent=bool(has_silent_peer)):
+            if renewal := self.rollback.renew_epoch_if_reset(
+                hellos, has_silent_peer=bool(has_silent_peer)
+            ):
                 renewal.addCallback(lambda _: self.update())
             if self.rollback.is_renewing:
                 return
             if not self._admission.was_outdated and self._is_restored():
                 self._admission.mark_outdated()
-            if is_ready and not had_started and self._lacks_witness():
+            if is_ready and not had_started and self._has_no_witness():
                 self.rollback.distinguish_writes()
             if is_ready:
-                self._began = True
+                self._has_started = True
                 if not had_started or not self._layouts.layout.version:
                     self._layouts.check_soon()
-        elif self._swim.joined and not self.trouble and self._peers.can_allocate_actor():
+        elif self._swim.joined and not self.stop_reason and self._peers.can_allocate_actor():
             # If the layout already has a member of this name, its old disk was lost, and the data
             # on it must be copied back. Without buckets there is no data.
             has_lost_disk = (
-                self._layouts.layout.knows(self._name) and not self._identity.buckets.is_empty
+                self._layouts.layout.has_member(self._name) and not self._identity.buckets.is_empty
             )
             if not self._actors.is_allocating:
                 self._layouts.started_alone = not self._peers.infos()
                 allocation = Deferred.fromCoroutine(
-                    self._actors.draw(self._peers.infos(), refill=has_lost_disk)
+                    self._actors.allocate(self._peers.infos(), refill=has_lost_disk)
                 )
                 allocation.addCallback(lambda _: self._update_unless_stopped())
 
-    def _lacks_witness(self) -> bool:
+    def _has_no_witness(self) -> bool:
         """Return True if a member is missing, and no other saw this node's previous process."""
         peers = [peer for peer in self._peers.by_name.values() if peer.info is not None]
         if any(set(peer.testimony.boots) - {self._identity.boot} for peer in peers):
@@ -198,7 +209,9 @@ class Readiness:
         identity = self._identity
         if not self.rollback.is_reset or not identity.protocol.all_support(NUMBERED_PURGES):
             return False
-        is_unnumbered = self._node_state.has_unnumbered_purges and not self._opened.prepared
+        is_unnumbered = (
+            self._node_state.has_unnumbered_purges and not self._initial_standing.prepared
+        )
         return (identity.lost is not None or is_unnumbered) and not self._was_recovering
 
     def _start_without_seeds(self) -> None:

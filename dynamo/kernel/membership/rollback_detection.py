@@ -56,7 +56,7 @@ log = make_logger()
 class RollbackDetector:
     """The disk rollback check for one process start."""
 
-    _opened: MessageOrigin
+    _initial_origin: MessageOrigin
     """The disk's commit number and incarnation at startup."""
     _identity: NodeIdentity
     _gossip: GossipProtocol
@@ -64,24 +64,24 @@ class RollbackDetector:
     _fault: FaultLog = attrs.field(factory=lambda: FaultLog(log, NOT_STORED))
     is_renewing: bool = False
     """True while a new actor epoch is being stored."""
-    doubted: bool = False
+    has_renewed_epoch: bool = False
     """True if the node has started a new actor epoch after a confirmed or suspected rollback."""
-    found: bool = False
+    is_confirmed: bool = False
     """True if a rollback or a copy was confirmed and a new actor epoch is stored."""
     is_reset: bool = False
     """True if the later state preceded this process, so that this directory is the outdated one."""
 
     def renew_epoch_if_reset(
-        self, hellos: Iterable[NodeInfo], *, silent: bool = False
+        self, hellos: Iterable[NodeInfo], *, has_silent_peer: bool = False
     ) -> Deferred[None] | None:
         """Start a new actor epoch if a rollback is confirmed or cannot be ruled out.
 
-        `silent` means that a live member has not responded. Return a Deferred that fires when the
+        `has_silent_peer` means that a live member has not responded. Return a Deferred that fires when the
         epoch is stored, or None if none is needed.
         """
-        if self.is_renewing or self.found:
+        if self.is_renewing or self.is_confirmed:
             return None
-        initial_origin = self._opened
+        initial_origin = self._initial_origin
         histories = [hello.seen.get(initial_origin.name, ()) for hello in hellos]
         earlier_origins = [
             origin for history in histories for origin in started_before(initial_origin, history)
@@ -91,7 +91,7 @@ class RollbackDetector:
         if lost_state := find_lost_state(initial_origin, earlier_origins):
             self._identity.lost = (lost_state.boot, lost_state.commit)
         # The precaution is taken at most once.
-        if not is_confirmed and (self.doubted or not silent):
+        if not is_confirmed and (self.has_renewed_epoch or not has_silent_peer):
             return None
         cause = ROLLED_BACK if self.is_reset else COPIED
         message = f"{cause} {NEW_EPOCH_AND_RECOVERY}" if is_confirmed else f"{UNKNOWN} {NEW_EPOCH}."
@@ -103,24 +103,24 @@ class RollbackDetector:
 
         If one does, the writes of this process can then be told from the restored records.
         """
-        if not self.doubted:
-            saving = self._identity.node_state.distinguish_writes(random_epoch(self._rng))
+        if not self.has_renewed_epoch:
+            saving = self._identity.node_state.start_precautionary_epoch(random_epoch(self._rng))
             saving.addErrback(lambda f: log.debug("No actor epoch was started: {f}", f=f.value))
 
     async def _renew_until_stored(self, is_confirmed: bool) -> None:
         self.is_renewing = True
         while self.is_renewing:
             try:
-                await self._renew(is_confirmed)
+                await self._renew_epoch(is_confirmed)
                 self.is_renewing = False
-                self.doubted = True
-                self.found = is_confirmed
+                self.has_renewed_epoch = True
+                self.is_confirmed = is_confirmed
             except Exception:
-                self._fault.failed(Failure())
+                self._fault.record_failure(Failure())
                 await deferLater(self._identity.clock, RETRY_S)  # type: ignore[arg-type]
-        self._fault.succeeded()
+        self._fault.record_success()
 
-    async def _renew(self, is_confirmed: bool) -> None:
+    async def _renew_epoch(self, is_confirmed: bool) -> None:
         """Persist a random actor epoch, so that no dot is issued twice.
 
         After a confirmed rollback the node may have lost Paxos promises, so its layout
@@ -133,7 +133,9 @@ class RollbackDetector:
             log_format = (
                 "This node may have forgotten votes on the layout, and cannot store that: {f}"
             )
-            identity.layout_store.forget().addErrback(lambda f: log.error(log_format, f=f.value))
+            identity.layout_store.mark_vote_lost().addErrback(
+                lambda f: log.error(log_format, f=f.value)
+            )
         await identity.node_state.start_actor_epoch(actor_epoch, refill=is_confirmed)
         # The incarnation was rolled back too, so peers would refuse requests that carry it as too
         # old. A change of the member record makes gossip claim a higher one.

@@ -6,12 +6,12 @@ from collections import Counter
 
 import attrs
 
-from dynamo.errors import DynamoError, PeerBroke, PeerUnreachable
+from dynamo.errors import DynamoError, PeerProtocolError, PeerUnreachable
 from dynamo.kernel.gossip.datagram_codec import BadDatagram, decode_state, encode_state
 from dynamo.kernel.gossip.swim.effects import ExchangeState
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.gossip.swim.messages import State
-from dynamo.kernel.gossip.swim.probing import Outcome
+from dynamo.kernel.gossip.swim.probing import ProbeOutcome
 from dynamo.kernel.membership.admission import PeerAdmission
 from dynamo.kernel.membership.peer_table import Dialer
 
@@ -29,7 +29,7 @@ class TcpFallback:
     refusal: str = ""
     """Why the last push-pull was rejected by its peer, or ""."""
 
-    async def probe(self, member: MemberRecord) -> Outcome:
+    async def probe(self, member: MemberRecord) -> ProbeOutcome:
         """Probe a member over HTTP, and verify the name of the node that responds."""
         try:
             hello = await self.dialer.dial(member.name, member.address).hello(self.timeout)
@@ -50,7 +50,7 @@ class TcpFallback:
         replica = self.dialer.dial(effect.name, effect.address)
         try:
             body = await replica.exchange_state(encode_state(state), self.timeout)
-        except PeerBroke as error:
+        except PeerProtocolError as error:
             self.refusal = f"The member at {effect.address} {error.detail}."
             if not effect.name and not error.detail.startswith("belongs"):
                 self.refusal = (

@@ -238,7 +238,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @property
     def last_stamp(self) -> int:
         """Return the timestamp that the next creation, change or deletion must exceed."""
-        return max(self.stamp, self._made_unrivalled)
+        return max(self.stamp, self._winning_creation_stamp)
 
     @property
     def revision(self) -> int:
@@ -251,7 +251,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return max(self.last_stamp, self.revision, dict(self.changes).get(BALLOT, 0))
 
     @property
-    def _made_unrivalled(self) -> int:
+    def _winning_creation_stamp(self) -> int:
         """A creation timestamp that outranks every announced competing creation.
 
         It is deterministic, so changes made on different nodes still merge.
@@ -263,19 +263,19 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
     def _origin(self) -> tuple[int, int]:
         return self.generation, self.made
 
-    def intend(self, stamp: int) -> Bucket:
+    def with_intent(self, stamp: int) -> Bucket:
         """Return a copy that records the intent to create the bucket at this timestamp."""
         return self.with_change(INTENT, stamp)
 
     def with_ballot(self, stamp: int) -> Bucket:
         """Return a copy that records a ballot for a change at this timestamp."""
         state = self.with_change(BALLOT, stamp)
-        if state._made_unrivalled == self._made_unrivalled:
+        if state._winning_creation_stamp == self._winning_creation_stamp:
             return state
         # The ballot has pushed an old intent out of `changes`.
-        return msgspec.structs.replace(state, made=self._made_unrivalled)
+        return msgspec.structs.replace(state, made=self._winning_creation_stamp)
 
-    def is_like(self, other: Bucket) -> bool:
+    def has_same_metadata(self, other: Bucket) -> bool:
         """Return True if the metadata is equal, ignoring idempotency keys, intents and ballots."""
         return msgspec.structs.replace(self, changes=other.changes) == other
 
@@ -317,7 +317,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         )
 
     def change(self, stamp: int, properties: BucketProperties) -> Bucket:
-        creation_stamp = self._made_unrivalled
+        creation_stamp = self._winning_creation_stamp
         return msgspec.structs.replace(
             self, stamp=stamp, properties=properties, made=creation_stamp
         )
@@ -352,7 +352,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return msgspec.structs.replace(latest, changes=_join_changes(self.changes, other.changes))
 
     def _merge(self, other: Bucket) -> Bucket:
-        latest = max(self, other, key=_order)
+        latest = max(self, other, key=_merge_rank)
         own_documents = self.properties.documents
         other_documents = other.properties.documents
         if own_documents == other_documents or latest.deleted or self._origin != other._origin:
@@ -409,13 +409,13 @@ class Claims:
     A lease expires after `lease_s`. For a change, the bucket's revision serves as the generation.
     """
 
-    def __init__(self, seconds: float) -> None:
-        self._seconds = seconds
-        self._held: dict[str, tuple[int, str, float]] = {}
+    def __init__(self, lease_s: float) -> None:
+        self._lease_s = lease_s
+        self._leases: dict[str, tuple[int, str, float]] = {}
         """Generation, request and expiry of each bucket's last claim, the oldest claim first."""
 
     def __len__(self) -> int:
-        return len(self._held)
+        return len(self._leases)
 
     def grant(self, name: str, generation: int, request: str, now: float) -> bool:
         """Grant the lease unless another request holds one for this or a later generation.
@@ -423,13 +423,13 @@ class Claims:
         Repeating a request gives the same result but does not extend its lease.
         """
         # All claims last equally long, so the oldest one expires first.
-        while self._held and next(iter(self._held.values()))[2] <= now:
-            del self._held[next(iter(self._held))]
-        lease = self._held.get(name)
+        while self._leases and next(iter(self._leases.values()))[2] <= now:
+            del self._leases[next(iter(self._leases))]
+        lease = self._leases.get(name)
         if lease is not None and lease[0] >= generation:
             return lease[:2] == (generation, request)
-        self._held.pop(name, None)
-        self._held[name] = (generation, request, now + self._seconds)
+        self._leases.pop(name, None)
+        self._leases[name] = (generation, request, now + self._lease_s)
         return True
 
 
@@ -451,7 +451,7 @@ def _text_size(state: Bucket) -> int:
     return own_size + sum(_text_size(bucket) for bucket in nested_buckets if bucket is not None)
 
 
-def _order(bucket: Bucket) -> tuple[int, bool, int, int, bytes, bytes]:
+def _merge_rank(bucket: Bucket) -> tuple[int, bool, int, int, bytes, bytes]:
     # The encoding breaks ties deterministically. Documents come last, because they are merged
     # individually.
     bucket = msgspec.structs.replace(bucket, retained=(), vote=BucketVote())

@@ -70,7 +70,7 @@ class BucketLimits:
             bucket_id for bucket_id, bucket in buckets.items() if bucket.properties.owner == owner
         ]
         if not new.is_entry and not old.exists:
-            self._require_few(len(buckets), len(owned_ids) if owner else 0)
+            self._require_bucket_count(len(buckets), len(owned_ids) if owner else 0)
         if growth_bytes <= 0:
             return
         key_budget_bytes = self.settings_bytes * self.key_share
@@ -82,7 +82,7 @@ class BucketLimits:
         if sum(sizes[bucket_id] for bucket_id in buckets) + growth_bytes > self.settings_bytes:
             raise SettingsFull("of the cluster")
 
-    def _require_few(self, total: int, owned_count: int) -> None:
+    def _require_bucket_count(self, total: int, owned_count: int) -> None:
         """Raise `TooManyBuckets` if one more bucket would exceed a limit."""
         if owned_count >= self.buckets_per_key:
             raise TooManyBuckets("This access key owns", self.buckets_per_key, "buckets_per_key")

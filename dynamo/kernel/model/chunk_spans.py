@@ -47,7 +47,7 @@ class ChunkSpan(NamedTuple):
     stop: int
 
     @classmethod
-    def whole(cls, number: int, digest: bytes, size: int) -> ChunkSpan:
+    def for_chunk(cls, number: int, digest: bytes, size: int) -> ChunkSpan:
         return cls(number, digest, size, 0, size)
 
 
@@ -58,9 +58,9 @@ class ChunkSpans:
     def __init__(self, version: Version, chunks: ChunkList, start: int, stop: int) -> None:
         size = version.size - chunks.offset
         offset = chunks.offset
-        self._rest = msgspec.structs.replace(version, size=size, sizes=chunks.sizes)
+        self._tail = msgspec.structs.replace(version, size=size, sizes=chunks.sizes)
         self._chunks = chunks
-        self._spans = spans = self._rest.spans(start - offset, stop - offset)
+        self._spans = spans = self._tail.spans(start - offset, stop - offset)
         self.digests = chunks.digests[spans[0][0] : spans[-1][0] + 1] if spans else ()
 
     def __len__(self) -> int:
@@ -68,7 +68,7 @@ class ChunkSpans:
 
     def __getitem__(self, index: int) -> ChunkSpan:
         (position, start, stop) = self._spans[index]
-        tail = self._rest
+        tail = self._tail
         remaining_bytes = tail.size - position * tail.chunk_size
         size = tail.sizes[position] if tail.sizes else min(tail.chunk_size, remaining_bytes)
         return ChunkSpan(

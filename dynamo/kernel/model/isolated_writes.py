@@ -6,7 +6,7 @@ recreates the bucket if necessary (`dynamo.kernel.repair.isolated_files`). The c
 deterministic dots, so duplicates merge.
 
 Timestamps alone are unreliable, so evidence of the partition is required too: a hint, or a flag
-that the coordinator set because it could not reach a majority (`mark`). Only flagged versions
+that the coordinator set because it could not reach a majority (`mark_isolated`). Only flagged versions
 recreate a bucket, because a hint can also come from a write that failed during the deletion.
 """
 
@@ -19,7 +19,7 @@ import msgspec
 
 from dynamo.kernel.model.bucket import GENERATIONS_MAX, Bucket
 from dynamo.kernel.model.documents import join_documents, make_documents, text_of
-from dynamo.kernel.model.formats.upload_names import upload_of
+from dynamo.kernel.model.formats.upload_names import parse_upload_key
 from dynamo.kernel.model.formats.versions import has_versions, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import DRIFT_MS_MAX, wall_ms_of
 from dynamo.kernel.model.record import EMPTY, IDEMPOTENT_ID_BYTES, Record, Version, join_contexts
@@ -27,11 +27,11 @@ from dynamo.kernel.model.record import EMPTY, IDEMPOTENT_ID_BYTES, Record, Versi
 NOTE = "isolated"
 """The attribute that flags a version written in a minority partition."""
 
-CLOCKS_MS = 2000
+CLOCK_SKEW_MS = 2000
 """Maximum clock skew between members (`dynamo.kernel.membership.cluster_clock`)."""
 
 
-def mark(draft: Version) -> Version:
+def mark_isolated(draft: Version) -> Version:
     """Flag a new version as written while the coordinator could not reach a majority."""
     notes = join_documents(draft.notes, make_documents({NOTE: "true"}))
     return msgspec.structs.replace(draft, notes=notes)
@@ -53,11 +53,14 @@ def needs_bucket(key: bytes, record: Record, bucket: Bucket, *, now_ms: int) -> 
         bucket.deleted
         and bucket.generation < GENERATIONS_MAX
         and _is_file(key)
-        and any(not is_delete_marker(v) for v in _later(record, bucket, now_ms, missed=False))
+        and any(
+            not is_delete_marker(v)
+            for v in _versions_after_deletion(record, bucket, now_ms, missed=False)
+        )
     )
 
 
-def move(
+def carry_over(
     old_id: bytes, key: bytes, record: Record, successor: Bucket, *, now_ms: int, missed: bool
 ) -> tuple[bytes, Record]:
     """Return the key and record to carry over from deleted generation `old_id` into `successor`.
@@ -67,7 +70,7 @@ def move(
     """
     if not successor.exists or not _is_file(key):
         return key, EMPTY
-    moved_versions = _later(record, successor, now_ms, missed=missed)
+    moved_versions = _versions_after_deletion(record, successor, now_ms, missed=missed)
     if b"\0" in key and not has_versions(successor.properties):
         return key.partition(b"\0")[0], _join_history(old_id, moved_versions)
     remaining_actors = {
@@ -78,8 +81,8 @@ def move(
         # Keep the causal history: another node may carry over a version that was superseded.
         history = {actor: n for actor, n in record.context.items() if actor not in remaining_actors}
         context = join_contexts(history, context)
-    new_context = {_rename(actor, old_id): counter for actor, counter in context.items()}
-    copies = [_copy(v, _rename(v.actor, old_id), v.counter) for v in moved_versions]
+    new_context = {_qualify_actor(actor, old_id): counter for actor, counter in context.items()}
+    copies = [_copy_version(v, _qualify_actor(v.actor, old_id), v.counter) for v in moved_versions]
     copies.sort(key=lambda version: (version.actor, version.counter))
     new_record = Record(dict(sorted(new_context.items())), tuple(copies))
     return key, new_record.newest() if successor.properties.conflicts == "latest" else new_record
@@ -87,10 +90,12 @@ def move(
 
 def _is_file(key: bytes) -> bool:
     """Return False for the internal keys of multipart uploads and of the bucket itself."""
-    return not key.startswith(b"\0") and upload_of(key.decode("utf-8", "replace")) is None
+    return not key.startswith(b"\0") and parse_upload_key(key.decode("utf-8", "replace")) is None
 
 
-def _later(record: Record, bucket: Bucket, now_ms: int, *, missed: bool) -> list[Version]:
+def _versions_after_deletion(
+    record: Record, bucket: Bucket, now_ms: int, *, missed: bool
+) -> list[Version]:
     """Return the versions written after the bucket's last deletion.
 
     A delete must be later by more than the clock skew, or an old one could hide a new file.
@@ -98,7 +103,7 @@ def _later(record: Record, bucket: Bucket, now_ms: int, *, missed: bool) -> list
     return [
         version
         for version in record.versions
-        if bucket.emptied_ms + CLOCKS_MS * version.deleted
+        if bucket.emptied_ms + CLOCK_SKEW_MS * version.deleted
         < wall_ms_of(version.stamp)
         <= now_ms + DRIFT_MS_MAX
         and (missed or text_of(version.notes, NOTE))
@@ -113,18 +118,20 @@ def _join_history(old_id: bytes, versions: Iterable[Version]) -> Record:
     actor = f"~{old_id.hex()}"
     record = EMPTY
     for version in versions:
-        copies = () if is_delete_marker(version) else (_copy(version, actor, version.stamp),)
+        copies = (
+            () if is_delete_marker(version) else (_copy_version(version, actor, version.stamp),)
+        )
         record = record.merge(Record({actor: version.stamp}, copies))
     return record
 
 
-def _copy(version: Version, actor: str, counter: int) -> Version:
+def _copy_version(version: Version, actor: str, counter: int) -> Version:
     notes = tuple(note for note in version.notes if note.name != NOTE)
     # Fragments belong to the old generation, so the new one gets full replicas.
     return msgspec.structs.replace(version, actor=actor, counter=counter, notes=notes, coded=False)
 
 
-def _rename(actor: str, old_id: bytes) -> str:
+def _qualify_actor(actor: str, old_id: bytes) -> str:
     """Qualify an actor with the old bucket id, so its dots cannot collide in the new generation."""
     node, separator, suffix = actor.partition("~")
     return f"{node}~{old_id.hex()}{separator}{suffix}"

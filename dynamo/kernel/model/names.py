@@ -23,9 +23,9 @@ def check_bucket(name: str) -> str:
     if not name:
         raise BadRequest("missing_field", "The bucket's name is empty.")
     if _FORBIDDEN.search(name):
-        raise _bad("A bucket name must not contain slashes or control characters.")
-    if _size(name) > BUCKET_BYTES_MAX:
-        raise _bad(f"A bucket name must not exceed {BUCKET_BYTES_MAX} bytes of UTF-8.")
+        raise _bad_name("A bucket name must not contain slashes or control characters.")
+    if _utf8_size(name) > BUCKET_BYTES_MAX:
+        raise _bad_name(f"A bucket name must not exceed {BUCKET_BYTES_MAX} bytes of UTF-8.")
     return name
 
 
@@ -34,9 +34,9 @@ def check_key(key: str) -> str:
     if not key:
         raise BadRequest("missing_field", "The file's name is empty.")
     if "\0" in key:
-        raise _bad("A file name must not contain a NUL character.")
-    if _size(key) > KEY_BYTES_MAX:
-        raise _bad(f"A file name must not exceed {KEY_BYTES_MAX} bytes of UTF-8.")
+        raise _bad_name("A file name must not contain a NUL character.")
+    if _utf8_size(key) > KEY_BYTES_MAX:
+        raise _bad_name(f"A file name must not exceed {KEY_BYTES_MAX} bytes of UTF-8.")
     return key
 
 
@@ -50,14 +50,14 @@ def decode_text(encoded: bytes) -> str:
     try:
         return encoded.decode()
     except UnicodeDecodeError:
-        raise _bad("A name is not valid UTF-8.") from None
+        raise _bad_name("A name is not valid UTF-8.") from None
 
 
 def decode_path(encoded: bytes) -> str:
     """Decode part of a URL's path. Percent escapes are decoded exactly once."""
     if b"%" in encoded:
         if _BROKEN_ESCAPE.search(encoded):
-            raise _bad("A percent sign in the path is not followed by two hexadecimal digits.")
+            raise _bad_name("A percent sign in the path is not followed by two hexadecimal digits.")
         encoded = unquote_to_bytes(encoded)
     return decode_text(encoded)
 
@@ -96,12 +96,12 @@ def encode_key(key: str) -> str:
     return quote(key, safe="/")
 
 
-def _size(name: str) -> int:
+def _utf8_size(name: str) -> int:
     try:
         return len(name.encode())
     except UnicodeEncodeError:
-        raise _bad("A name is not valid Unicode.") from None
+        raise _bad_name("A name is not valid Unicode.") from None
 
 
-def _bad(detail: str) -> BadRequest:
+def _bad_name(detail: str) -> BadRequest:
     return BadRequest("bad_name", detail)

@@ -144,7 +144,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
     the flag locally, so Merkle fingerprints exclude it. It is never cleared, and is valid only for
     the key under which it was set (`dynamo.kernel.model.formats.fragments`)."""
 
-    def named(self, actor: str, counter: int, stamp: int, twin: bytes = b"") -> Version:
+    def with_dot(self, actor: str, counter: int, stamp: int, twin: bytes = b"") -> Version:
         """Return a copy with its dot (actor and counter) assigned, and its timestamp if unset."""
         stamp = self.stamp or stamp
         return msgspec.structs.replace(self, actor=actor, counter=counter, stamp=stamp, twin=twin)
@@ -285,13 +285,13 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
                 return entries > CONTEXT_LONG and entries > len(self.versions)
         return self.has_history()
 
-    def trimmed(self) -> Record:
+    def with_trimmed_context(self) -> Record:
         """Return the record without the context entries that no version needs."""
         live_actors = {version.actor for version in self.versions}
         context = {actor: n for actor, n in self.context.items() if actor in live_actors}
         return Record(context, self.versions, self.replaced)
 
-    def settled(self) -> Record:
+    def as_settled(self) -> Record:
         """Return this tombstone, flagged to say that no node still stores an older version."""
         note = (Document(SETTLED, 0, "true"),)
         replace = msgspec.structs.replace
@@ -393,23 +393,23 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         # A delete needs no dot, because the extended context covers what it removes.
         if draft is None and not latest:
             replaced = {write: stamp} if len(write) == IDEMPOTENT_ID_BYTES else {}
-            return _record(union, survivors, self.versions, self.replaced, replaced)
+            return _build_record(union, survivors, self.versions, self.replaced, replaced)
         counter = counter or max(union.get(actor, 0), min_counter) + 1
         union[actor] = max(counter, union.get(actor, 0))
         if draft is None:
             meta = {AUTHOR_META: author} if author else {}
             new_version = Version(actor, counter, stamp, write, 0, "", meta=meta, deleted=True)
         else:
-            new_version = draft.named(
+            new_version = draft.with_dot(
                 actor, counter, stamp, b"" if latest else _deduplication_tag(write, client_context)
             )
         if latest:
             # The caller advances its clock past all stamps held here, so the new version wins.
             survivors = [_latest_of([*self.versions, new_version])]
-            return _record(
+            return _build_record(
                 union, survivors, [*self.versions, new_version], self.replaced, latest=True
             )
-        return _record(union, [*survivors, new_version], self.versions, self.replaced)
+        return _build_record(union, [*survivors, new_version], self.versions, self.replaced)
 
     def without(self, context: Context, *, latest: bool = False) -> Record:
         """Return the record without the versions that a write with `context` replaces.
@@ -418,8 +418,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         """
         survivors = [v for v in self.versions if v.counter > context.get(v.actor, 0)]
         if latest:
-            return _record(dict(self.context), [], self.versions, self.replaced, latest=True)
-        return _record(
+            return _build_record(dict(self.context), [], self.versions, self.replaced, latest=True)
+        return _build_record(
             join_contexts(self.context, context), survivors, self.versions, self.replaced
         )
 
@@ -439,7 +439,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         other_by_dot = {(v.actor, v.counter): v for v in other.versions}
         # If a side lacks a version although its context covers the dot, it has seen it replaced.
         survivors = [
-            _fuller(own_by_dot, other_by_dot, dot)
+            _choose_replica(own_by_dot, other_by_dot, dot)
             for dot in {**own_by_dot, **other_by_dot}
             if (dot in own_by_dot or dot[1] > self.context.get(dot[0], 0))
             and (dot in other_by_dot or dot[1] > other.context.get(dot[0], 0))
@@ -450,18 +450,19 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
                 # Under LWW a context may cover newer versions. Only a tombstone from before the
                 # bucket switched to LWW deletes by its context.
                 survivors = [
-                    _fuller(own_by_dot, other_by_dot, dot) for dot in {**own_by_dot, **other_by_dot}
+                    _choose_replica(own_by_dot, other_by_dot, dot)
+                    for dot in {**own_by_dot, **other_by_dot}
                 ]
                 if DECIDED in union:
                     survivors = [
-                        v for v in survivors if not (self._has_passed(v) or other._has_passed(v))
+                        v for v in survivors if not (self._has_dropped(v) or other._has_dropped(v))
                     ]
             if survivors:
                 survivors = [_with_all_notes(max(survivors, key=lambda v: v.order), all_versions)]
-            return _record(
+            return _build_record(
                 union, survivors, all_versions, self.replaced, other.replaced, latest=True
             )
-        return _record(union, survivors, all_versions, self.replaced, other.replaced)
+        return _build_record(union, survivors, all_versions, self.replaced, other.replaced)
 
     def merge_own(self, other: Record, *, may_be_latest: bool) -> Record:
         """Merge two local records when the bucket's conflict policy may be unknown.
@@ -473,7 +474,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         merged = self.merge(other)
         return self.merge(other, latest=True) if may_be_latest and not merged.versions else merged
 
-    def _has_passed(self, version: Version) -> bool:
+    def _has_dropped(self, version: Version) -> bool:
         """Return True if a 0.3.0 node dropped this newer version in favour of a conditional one.
 
         That release drops all attempts of a write that a conditional version follows, and would
@@ -492,7 +493,9 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         if len(self.versions) < 2:
             return self
         winner = _latest_of(self.versions)
-        return _record(dict(self.context), [winner], self.versions, self.replaced, latest=True)
+        return _build_record(
+            dict(self.context), [winner], self.versions, self.replaced, latest=True
+        )
 
     def chunk_lists(self) -> list[tuple[bytes, ...]]:
         """Return the chunk digests of each version that is neither inline nor erasure-coded."""
@@ -575,7 +578,7 @@ def _is_removed(notes: Documents) -> bool:
     )
 
 
-def _fuller(
+def _choose_replica(
     own_by_dot: dict[tuple[str, int], Version],
     other_by_dot: dict[tuple[str, int], Version],
     dot: tuple[str, int],
@@ -590,7 +593,7 @@ def _fuller(
     return version
 
 
-def _record(
+def _build_record(
     context: dict[str, int],
     versions: list[Version],
     old_versions: Iterable[Version],
@@ -613,20 +616,22 @@ def _record(
     for history in histories:
         for write, stamp in history.items():
             superseded_writes[write] = max(stamp, superseded_writes.get(write, 0))
-    _remember(superseded_writes, idempotent_versions, versions)
+    _remember_superseded(superseded_writes, idempotent_versions, versions)
     if latest:
         for version in versions:
             superseded_writes.pop(version.write, None)
     elif any(v.twin in superseded_writes for v in versions):
         versions = [v for v in versions if v.twin not in superseded_writes]
-        _remember(superseded_writes, idempotent_versions, versions)
+        _remember_superseded(superseded_writes, idempotent_versions, versions)
     limit = REPLACED_IF_DECIDED_MAX if DECIDED in context else REPLACED_MAX
     return Record(
-        context, tuple(versions), _newest(superseded_writes, limit) if superseded_writes else {}
+        context,
+        tuple(versions),
+        _prune_history(superseded_writes, limit) if superseded_writes else {},
     )
 
 
-def _remember(
+def _remember_superseded(
     superseded_writes: dict[bytes, int], old_versions: list[Version], survivors: list[Version]
 ) -> None:
     """Add the write ids and deduplication tags of the dropped versions to `superseded_writes`."""
@@ -638,7 +643,7 @@ def _remember(
                 superseded_writes[entry_id] = max(version.stamp, superseded_writes.get(entry_id, 0))
 
 
-def _newest(replaced: dict[bytes, int], limit: int) -> dict[bytes, int]:
+def _prune_history(replaced: dict[bytes, int], limit: int) -> dict[bytes, int]:
     """Evict expired entries from the history, and keep at most `limit` stored writes."""
     # Equal stamps are ordered by id, so that all replicas forget the same writes.
     entries = sorted(replaced.items(), key=lambda entry: (entry[1], entry[0]))

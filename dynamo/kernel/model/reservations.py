@@ -33,7 +33,7 @@ OPEN_MAX = 50_000
 """Maximum number of outstanding dot reservations per process."""
 
 
-class Open(NamedTuple):
+class OpenDot(NamedTuple):
     """A reserved dot whose write has not arrived yet."""
 
     actor: str
@@ -50,7 +50,7 @@ class Open(NamedTuple):
 class Reservations:
     """The outstanding dot reservations of one process, by key."""
 
-    _open: dict[RecordId, list[Open]] = attrs.field(factory=dict)
+    _open_dots: dict[RecordId, list[OpenDot]] = attrs.field(factory=dict)
     _count: int = 0
 
     def __len__(self) -> int:
@@ -72,8 +72,8 @@ class Reservations:
         `actor_epoch` plus a slot number. A repeated request for a write without an idempotency key
         gets the same dot. Raises `Overloaded` if too many dots are open.
         """
-        self.close_known(record_id, record)
-        open_dots = self._open.get(record_id, [])
+        self.release_arrived(record_id, record)
+        open_dots = self._open_dots.get(record_id, [])
         for dot in open_dots:
             # A sender repeats its request if the answer was lost.
             if dot.write == write and not dot.may_repeat:
@@ -98,7 +98,7 @@ class Reservations:
             )
             + 1
         )
-        self._open.setdefault(record_id, []).append(Open(actor, counter, write))
+        self._open_dots.setdefault(record_id, []).append(OpenDot(actor, counter, write))
         self._count += 1
         return actor, counter
 
@@ -107,7 +107,7 @@ class Reservations:
 
         Actors that issued a dot to an earlier attempt of `write` are excluded.
         """
-        open_dots = self._open.get(record_id, ())
+        open_dots = self._open_dots.get(record_id, ())
         dots = dict[str, int]()
         own_actors = {dot.actor for dot in open_dots if dot.write == write}
         for dot in open_dots:
@@ -115,9 +115,9 @@ class Reservations:
                 dots[dot.actor] = max(dot.counter, dots.get(dot.actor, 0))
         return dots
 
-    def close_known(self, record_id: RecordId, record: Record) -> None:
+    def release_arrived(self, record_id: RecordId, record: Record) -> None:
         """Release the reservations whose writes have arrived in the local record."""
-        open_dots = self._open.get(record_id)
+        open_dots = self._open_dots.get(record_id)
         if open_dots is None:
             return
         writes = {version.write for version in record.versions}
@@ -127,17 +127,19 @@ class Reservations:
             if dot.counter > record.context.get(dot.actor, 0)
             and (dot.may_repeat or dot.write not in writes)
         ]
-        self._keep(record_id, open_dots, remaining_dots)
+        self._replace_dots(record_id, open_dots, remaining_dots)
 
-    def forget(self, but: str) -> None:
-        """Drop the reservations of past actor epochs. `but` is the current epoch."""
-        for record_id, open_dots in list(self._open.items()):
-            remaining_dots = [dot for dot in open_dots if dot.actor.startswith(f"{but}~")]
-            self._keep(record_id, open_dots, remaining_dots)
+    def drop_past_epochs(self, current_epoch: str) -> None:
+        """Drop the reservations of past actor epochs. `current_epoch` is the current epoch."""
+        for record_id, open_dots in list(self._open_dots.items()):
+            remaining_dots = [dot for dot in open_dots if dot.actor.startswith(f"{current_epoch}~")]
+            self._replace_dots(record_id, open_dots, remaining_dots)
 
-    def _keep(self, record_id: RecordId, open_dots: list[Open], remaining_dots: list[Open]) -> None:
+    def _replace_dots(
+        self, record_id: RecordId, open_dots: list[OpenDot], remaining_dots: list[OpenDot]
+    ) -> None:
         self._count -= len(open_dots) - len(remaining_dots)
         if remaining_dots:
-            self._open[record_id] = remaining_dots
+            self._open_dots[record_id] = remaining_dots
         else:
-            del self._open[record_id]
+            del self._open_dots[record_id]

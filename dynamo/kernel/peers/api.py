@@ -25,10 +25,10 @@ from dynamo.errors import (
     DynamoError,
     MissingChunks,
     NotReady,
-    PeerBroke,
+    PeerProtocolError,
     StorageFault,
 )
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.request_body import SMALL_READ, BufferedBody, read_all
 from dynamo.http.site import ApiRoutes
@@ -52,10 +52,10 @@ from dynamo.kernel.wire.message import AnyRequest, PeerReply
 from dynamo.kernel.wire.request_signing import ANNOUNCED, HEADER, TIME, Signer
 from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.memory_budget import MemoryLease
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
 BATCH_BYTES_MAX = 16 * 1024 * 1024
-BYTES = [(b"Content-Type", b"application/octet-stream")]
+BINARY_HEADERS = [(b"Content-Type", b"application/octet-stream")]
 _RANGE = re.compile(rb"(\d{1,9})-(\d{1,9})")
 _IS_FOREGROUND = attrgetter("is_foreground")
 _HAS_CLIENT = methodcaller("has_client")
@@ -76,47 +76,51 @@ class PeerApi:
         fences: RequestFences,
     ) -> None:
         self._local = local
-        self._me = local_member
+        self._local_member = local_member
         self._signer = signer
         self._wall_clock = wall_clock
         self._requests = messages.requests
         self._fences = fences
 
     @app.route("/peer/ops", methods=["POST"])
-    def ops(self, request: Request) -> Answer | Deferred[Answer]:
+    def ops(self, request: Request) -> HttpResponse | Deferred[HttpResponse]:
         # Most batches are already buffered and complete synchronously, so avoid a coroutine.
         if type(request.body) is BufferedBody:
             body = request.body.data
-            return self._run_batch(body if self._allowed(request, body) else None, request)
-        deferred = Deferred.fromCoroutine(self._read(request, BATCH_BYTES_MAX, "batch"))
+            return self._run_batch(body if self._is_authentic(request, body) else None, request)
+        deferred = Deferred.fromCoroutine(self._read_body(request, BATCH_BYTES_MAX, "batch"))
         return deferred.addCallback(self._run_batch, request)
 
-    def _run_batch(self, body: bytes | None, request: Request) -> Answer | Deferred[Answer]:
+    def _run_batch(
+        self, body: bytes | None, request: Request
+    ) -> HttpResponse | Deferred[HttpResponse]:
         """Execute a batch of requests. `body` is None if authentication failed."""
         if body is None:
-            return self._unauthorized()
+            return self._unauthorized_response()
         try:
-            origin, ops = self._requests.open(body)
-        except PeerBroke as error:
-            return json_answer({"error": error.code, "detail": error.detail}, 400)
+            origin, ops = self._requests.decode(body)
+        except PeerProtocolError as error:
+            return json_response({"error": error.code, "detail": error.detail}, 400)
         if origin is not None:
-            self._me.record_origin(origin)
+            self._local_member.record_origin(origin)
         op_types = set(map(type, ops))
         request.foreground = all(map(_IS_FOREGROUND, op_types)) and any(map(_HAS_CLIENT, ops))
-        if reason := self._why_not(origin, op_types):
-            return self._with_replies([encode_error(NotReady(reason))] * len(ops))
-        replies = self._local.answer(ops)
+        if reason := self._rejection_reason(origin, op_types):
+            return self._batch_response([encode_error(NotReady(reason))] * len(ops))
+        replies = self._local.handle_batch(ops)
         if isinstance(replies, Deferred):
-            return replies.addCallback(self._with_replies)
-        return self._with_replies(replies)
+            return replies.addCallback(self._batch_response)
+        return self._batch_response(replies)
 
-    def _with_replies(self, replies: Sequence[PeerReply]) -> Answer:
-        return Answer(200, [], encode_batch(fit_replies(replies), self._me.origin()))
+    def _batch_response(self, replies: Sequence[PeerReply]) -> HttpResponse:
+        return HttpResponse(
+            200, [], encode_batch(fit_replies(replies), self._local_member.origin())
+        )
 
     @app.route("/peer/chunks/<name>", methods=["GET"])
-    async def read_chunk(self, request: Request, name: str) -> Answer:
-        if not self._allowed(request, b""):
-            return self._unauthorized()
+    async def read_chunk(self, request: Request, name: str) -> HttpResponse:
+        if not self._is_authentic(request, b""):
+            return self._unauthorized_response()
         range_match = _RANGE.fullmatch(request.args.get(b"range", [b""])[0])
         start, stop = (int(range_match[1]), int(range_match[2])) if range_match else (0, None)
         size = LARGE_READ if stop is None else min(stop - start, LARGE_READ)
@@ -124,39 +128,39 @@ class PeerApi:
         lease = await request.site.budget.take(size) if size > SMALL_READ else nullcontext()
         try:
             with lease:
-                data = await self._local.read_chunk(_bytes_of(name), start, stop)
-            return Answer(206 if range_match else 200, BYTES, data)
+                data = await self._local.read_chunk(_decode_hex(name), start, stop)
+            return HttpResponse(206 if range_match else 200, BINARY_HEADERS, data)
         except StorageFault as error:
             return _error_response(
                 404 if isinstance(error, MissingChunks | Corrupt) else 500, error
             )
 
     @app.route("/peer/chunks/<name>", methods=["PUT"])
-    async def write_chunk(self, request: Request, name: str) -> Answer:
-        body = await self._read(request, CHUNK_BYTES_MAX, "chunk")
+    async def write_chunk(self, request: Request, name: str) -> HttpResponse:
+        body = await self._read_body(request, CHUNK_BYTES_MAX, "chunk")
         if body is None:
-            return self._unauthorized()
+            return self._unauthorized_response()
         try:
             upload = request.args.get(b"upload", [b""])[0].decode("latin-1")
             with request.site.budget.hold(len(body)):  # Backpressure from a slow disk.
-                await self._local.write_chunk(_bytes_of(name), body, _bytes_of(upload))
+                await self._local.write_chunk(_decode_hex(name), body, _decode_hex(upload))
         except StorageFault as error:
             return _error_response(_status_of(error), error)
-        return json_answer({})
+        return json_response({})
 
     @app.route("/peer/chunks", methods=["POST"])
-    async def write_chunks(self, request: Request) -> Answer:
+    async def write_chunks(self, request: Request) -> HttpResponse:
         if not self._needs_no_signature(request):
-            return self._unauthorized()
+            return self._unauthorized_response()
         writes: list[Deferred[int]] = []
         for chunk in await read_head(request.body):
             data = await request.body.read(chunk.size)
             lease = request.site.budget.hold(len(data))
-            writes.append(Deferred.fromCoroutine(self._store(chunk, data, lease)))
+            writes.append(Deferred.fromCoroutine(self._store_chunk(chunk, data, lease)))
             del data  # Reading the next chunk may have to wait for this memory.
-        return Answer(200, BYTES, encode_statuses(await all_results(writes)))
+        return HttpResponse(200, BINARY_HEADERS, encode_statuses(await gather_results(writes)))
 
-    async def _store(self, chunk: ListedChunk, data: bytes, lease: MemoryLease) -> int:
+    async def _store_chunk(self, chunk: ListedChunk, data: bytes, lease: MemoryLease) -> int:
         """Store one chunk of a batch, release its memory, and return its HTTP status."""
         with lease:
             try:
@@ -166,33 +170,39 @@ class PeerApi:
         return 200
 
     @app.route("/peer/state", methods=["POST"])
-    async def state(self, request: Request) -> Answer:
-        body = await self._read(request, STATE_BYTES_MAX, "state")
+    async def state(self, request: Request) -> HttpResponse:
+        body = await self._read_body(request, STATE_BYTES_MAX, "state")
         if body is None:
-            return self._unauthorized()
+            return self._unauthorized_response()
         try:
-            return Answer(200, BYTES, self._me.answer_exchange(body))
+            return HttpResponse(200, BINARY_HEADERS, self._local_member.handle_exchange(body))
         except BadDatagram as error:
-            return json_answer({"error": "bad_state", "detail": error.reason}, 400)
+            return json_response({"error": "bad_state", "detail": error.reason}, 400)
 
     @app.route("/peer/hello", methods=["GET"])
-    async def hello(self, request: Request) -> Answer:
-        if not self._allowed(request, b""):
-            return self._unauthorized()
-        info = self._me.answer_hello(request.args.get(b"for", [b""])[0].decode("utf-8", "replace"))
-        return Answer(200, [(b"Content-Type", b"application/json")], node_info.encode_hello(info))
+    async def hello(self, request: Request) -> HttpResponse:
+        if not self._is_authentic(request, b""):
+            return self._unauthorized_response()
+        info = self._local_member.handle_hello(
+            request.args.get(b"for", [b""])[0].decode("utf-8", "replace")
+        )
+        return HttpResponse(
+            200, [(b"Content-Type", b"application/json")], node_info.encode_hello(info)
+        )
 
-    def _why_not(self, origin: MessageOrigin | None, op_types: set[type[AnyRequest]]) -> str:
+    def _rejection_reason(
+        self, origin: MessageOrigin | None, op_types: set[type[AnyRequest]]
+    ) -> str:
         """Return the reason to reject a whole batch, or "" to accept it."""
-        if origin is not None and self._me.protocol.is_refused(origin.name):
+        if origin is not None and self._local_member.protocol.is_refused(origin.name):
             return f"{origin.name} runs a release that would damage newer data. Upgrade it."
         has_records = any(op_type.is_fenced for op_type in op_types)
-        if reason := self._me.why_refused(origin, has_records=has_records):
+        if reason := self._local_member.refusal_reason(origin, has_records=has_records):
             return reason
-        if has_records and not self._fences.allows(origin):
+        if has_records and not self._fences.admit(origin):
             return "The request is stale: its sender has already abandoned it."
-        local_layout = self._me.layout.version
-        min_layout = self._me.min_layout
+        local_layout = self._local_member.layout.version
+        min_layout = self._local_member.min_layout
         sender_layout = origin.layout if origin is not None else 0
         if not are_compatible(local_layout, sender_layout, min_layout) and any(
             k.needs_same_ring for k in op_types
@@ -203,35 +213,35 @@ class PeerApi:
             )
         return ""
 
-    def _unauthorized(self) -> Answer:
+    def _unauthorized_response(self) -> HttpResponse:
         """Return a 401 response with this node's time, so a peer with clock skew can sign again."""
         detail = "This node accepts only requests signed with its cluster's secret."
         now = b"%.3f" % self._wall_clock()
         challenge = (b"WWW-Authenticate", HEADER)
         content = {"error": "unauthorized", "detail": detail}
-        return json_answer(content, 401, [(TIME, now), challenge])
+        return json_response(content, 401, [(TIME, now), challenge])
 
-    async def _read(self, request: Request, limit: int, description: str) -> bytes | None:
+    async def _read_body(self, request: Request, limit: int, description: str) -> bytes | None:
         """Return the request body, or None if its signature is missing or invalid.
 
         To avoid buffering large unauthenticated bodies, the signature of the length (`ANNOUNCED`)
         is checked first. Nodes of the first release do not send that header.
         """
         is_unchecked = type(request.body) is not BufferedBody and not request.isSecure()
-        if is_unchecked and not self._me.protocol.has_first_release:
+        if is_unchecked and not self._local_member.protocol.has_first_release:
             signature = (request.header(ANNOUNCED.lower()) or "").encode("latin-1")
             signed_fields = request.method, request.uri, request.body.length
-            if not self._signer.verify_announced(self._wall_clock(), signature, *signed_fields):
+            if not self._signer.verify_length(self._wall_clock(), signature, *signed_fields):
                 return None
         body = await read_all(request.body, limit, description)
-        return body if self._allowed(request, body) else None
+        return body if self._is_authentic(request, body) else None
 
     def _needs_no_signature(self, request: Request) -> bool:
         """Return True if the request uses mutual TLS, or the cluster accepts unsigned requests."""
         is_unsigned = HEADER.lower() not in request.head.fields
-        return request.isSecure() or (is_unsigned and self._allowed(request, b""))
+        return request.isSecure() or (is_unsigned and self._is_authentic(request, b""))
 
-    def _allowed(self, request: Request, body: bytes) -> bool:
+    def _is_authentic(self, request: Request, body: bytes) -> bool:
         """Return True if the request's signature is valid, or none is needed."""
         if request.isSecure():
             return True  # Authenticated by the client certificate.
@@ -249,11 +259,11 @@ def _status_of(error: DynamoError) -> int:
     return 400 if isinstance(error, MissingChunks | Corrupt) else error.http_status or 500
 
 
-def _error_response(status: int, error: DynamoError) -> Answer:
-    return json_answer({"error": error.code, "detail": str(error)}, status)
+def _error_response(status: int, error: DynamoError) -> HttpResponse:
+    return json_response({"error": error.code, "detail": str(error)}, status)
 
 
-def _bytes_of(hex_text: str) -> bytes:
+def _decode_hex(hex_text: str) -> bytes:
     try:
         return bytes.fromhex(hex_text)
     except ValueError:

@@ -18,10 +18,10 @@ from twisted.internet.defer import Deferred, ensureDeferred, fail
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from dynamo.errors import Overloaded, PeerBroke
+from dynamo.errors import Overloaded, PeerProtocolError
 from dynamo.kernel.interfaces import DISTANT_S
 from dynamo.kernel.quorum.round_trip import RoundTripTime
-from dynamo.kernel.wire.error_codec import AGAIN, decode_error
+from dynamo.kernel.wire.error_codec import RETRY_REPLY, decode_error
 from dynamo.kernel.wire.message import AnyRequest, PeerReply, PeerRequest, Reply
 from dynamo.kernel.wire.peer_messages import ErrorReply
 
@@ -40,10 +40,10 @@ QUEUE_MAX = 10_000
 QUEUE_BYTES_MAX = 32 * 1024 * 1024
 """Maximum bytes of unsent requests in one peer queue."""
 
-LATE_S = 0.01
+OVERTAKE_AFTER_S = 0.01
 """Seconds after which the next batch may overtake one that is waiting for a slow disk."""
 
-LATE_MAX = 8
+OVERTAKING_MAX = 8
 """Maximum number of batches in flight while disks are slow."""
 
 BATCHES_PER_ROUND_TRIP = 16
@@ -59,7 +59,7 @@ GATHER_OPS = 20
 because one HTTP request costs as much CPU as dozens of reads."""
 
 Replies = Sequence[PeerReply]
-Send = Callable[[Sequence[AnyRequest]], Coroutine[Any, Any, Replies] | Deferred[Replies]]
+SendBatch = Callable[[Sequence[AnyRequest]], Coroutine[Any, Any, Replies] | Deferred[Replies]]
 Batch = dict[Deferred[PeerReply], AnyRequest]
 """The requests of a batch in order, keyed by the Deferred for each reply."""
 
@@ -73,10 +73,10 @@ class BatchQueue:
 
     peer: str
     _clock: IReactorTime
-    _send: Send
+    _send: SendBatch
     """Sends one batch, and returns one reply for each request, in the same order."""
     _in_flight_max: int = 1
-    _filled: set[BatchQueue] = attrs.field(factory=set)
+    _nonempty_queues: set[BatchQueue] = attrs.field(factory=set)
     """A node-wide set of the queues with unsent requests. This queue adds and removes itself."""
     _is_slow: Callable[[], bool] = lambda: False
     """Returns True while batches are likely to wait for a slow disk."""
@@ -93,13 +93,13 @@ class BatchQueue:
     _in_flight: int = 0
     """Number of unanswered batches, excluding oversized requests."""
     _in_flight_bytes: int = 0
-    _oversized: int = 0
+    _oversized_count: int = 0
     """Number of unanswered oversized requests."""
     _sent_at: float = 0.0
-    _flushing: bool = False
+    _is_flush_scheduled: bool = False
     _queue: deque[tuple[AnyRequest, Deferred[PeerReply], int]] = attrs.field(factory=deque)
     _queued_bytes: int = 0
-    _cancelled: int = 0
+    _cancelled_count: int = 0
     """Number of cancellations since cancelled requests were last removed from the queue."""
     _batches: dict[Deferred[Replies], Batch] = attrs.field(factory=dict)
 
@@ -110,12 +110,12 @@ class BatchQueue:
         cancelled request may still be executed.
         """
         while len(self._queue) >= QUEUE_MAX or self._queued_bytes >= QUEUE_BYTES_MAX:
-            if not self._cancelled:
+            if not self._cancelled_count:
                 return fail(Overloaded(f"queue to {self.peer}"))
             self._remove_cancelled()
         waiter: Deferred[Any] = Deferred(self._on_cancel)
-        self._put(op, waiter)
-        if self._flushing:
+        self._enqueue(op, waiter)
+        if self._is_flush_scheduled:
             return waiter
         if self._last_count == 1 and not self._in_flight and self._is_quiet():
             self._flush()  # The peer can start before this reactor iteration ends.
@@ -126,16 +126,16 @@ class BatchQueue:
     def fail_waiting(self, error: Exception) -> None:
         """Fail all requests that have not been sent yet."""
         entries, self._queue = self._queue, deque()
-        self._queued_bytes = self._cancelled = 0
-        self._filled.discard(self)
+        self._queued_bytes = self._cancelled_count = 0
+        self._nonempty_queues.discard(self)
         for _, waiter, _ in entries:
             if not waiter.called:
                 waiter.errback(Failure(error))
 
-    def _put(self, op: AnyRequest, waiter: Deferred[PeerReply]) -> None:
-        size = weight(op)
+    def _enqueue(self, op: AnyRequest, waiter: Deferred[PeerReply]) -> None:
+        size = estimate_size(op)
         self._queue.append((op, waiter, size))
-        self._filled.add(self)
+        self._nonempty_queues.add(self)
         self._queued_bytes += size
 
     @property
@@ -149,7 +149,7 @@ class BatchQueue:
         return len(self._queue) > OPS_MAX or self._queued_bytes > BYTES_MAX
 
     def _on_cancel(self, _: object) -> None:
-        self._cancelled += 1
+        self._cancelled_count += 1
         if self._batches:
             self._clock.callLater(0, self._abort_cancelled)
 
@@ -162,15 +162,15 @@ class BatchQueue:
     def _remove_cancelled(self) -> None:
         self._queue = deque(entry for entry in self._queue if not entry[1].called)
         self._queued_bytes = sum(size for _, _, size in self._queue)
-        self._cancelled = 0
+        self._cancelled_count = 0
 
     def _flush_soon(self) -> None:
         """Schedule the next batch, unless it has to wait for a response."""
         if self._in_flight < self._in_flight_max or self._may_overtake():
-            self._flushing = True
+            self._is_flush_scheduled = True
             self._clock.callLater(0, self._gather if self._gathers else self._flush)
         elif self._may_pipeline():
-            self._flushing = True
+            self._is_flush_scheduled = True
             interval_s = max(self._round_trip.seconds / BATCHES_PER_ROUND_TRIP, INTERVAL_MIN_S)
             wait_s = self._sent_at + interval_s - self._clock.seconds()
             self._clock.callLater(max(wait_s, 0), self._flush)
@@ -184,9 +184,9 @@ class BatchQueue:
 
     def _may_overtake(self) -> bool:
         """Return True if the last batch is late, and probably waits for a slow disk."""
-        if self._in_flight >= LATE_MAX or not self._is_slow():
+        if self._in_flight >= OVERTAKING_MAX or not self._is_slow():
             return False
-        return self._clock.seconds() - self._sent_at > LATE_S
+        return self._clock.seconds() - self._sent_at > OVERTAKE_AFTER_S
 
     def _gather(self, count_before: int = 0) -> None:
         """Send the next batch, or wait another reactor iteration if the batch is still growing."""
@@ -197,7 +197,7 @@ class BatchQueue:
             self._flush()
 
     def _flush(self) -> None:
-        self._flushing = False
+        self._is_flush_scheduled = False
         self._last_count = len(self._queue)
         batch: Batch = {}
         size = 0
@@ -213,14 +213,14 @@ class BatchQueue:
                 if op_size > OVERSIZED_BYTES:
                     break
         if not self._queue:
-            self._filled.discard(self)
+            self._nonempty_queues.discard(self)
         if not batch:
             return
         is_oversized = (
-            len(batch) == 1 and size > OVERSIZED_BYTES and self._oversized < OVERSIZED_MAX
+            len(batch) == 1 and size > OVERSIZED_BYTES and self._oversized_count < OVERSIZED_MAX
         )
         if is_oversized:
-            self._oversized += 1
+            self._oversized_count += 1
         else:
             self._in_flight += 1
         self._in_flight_bytes += size
@@ -228,7 +228,7 @@ class BatchQueue:
         response = ensureDeferred(self._send(list(batch.values())))
         self._batches[response] = batch
         response.addBoth(self._end_batch, response, size, is_oversized)
-        if self._queue and not self._flushing:
+        if self._queue and not self._is_flush_scheduled:
             self._flush_soon()
 
     def _end_batch(
@@ -238,10 +238,10 @@ class BatchQueue:
         batch = self._batches.pop(response)
         self._in_flight_bytes -= size
         if is_oversized:
-            self._oversized -= 1
+            self._oversized_count -= 1
         else:
             self._in_flight -= 1
-        if self._queue and not self._flushing:
+        if self._queue and not self._is_flush_scheduled:
             self._flush_soon()
         if not isinstance(result, Failure):
             try:
@@ -255,9 +255,11 @@ class BatchQueue:
 
     def _deliver(self, replies: Replies, batch: Batch) -> None:
         if len(replies) != len(batch):
-            raise PeerBroke(self.peer, f"sent {len(replies)} replies to {len(batch)} requests")
-        if replies[0] == AGAIN:  # No progress, so retrying could loop forever.
-            raise PeerBroke(self.peer, "deferred every request of a batch")
+            raise PeerProtocolError(
+                self.peer, f"sent {len(replies)} replies to {len(batch)} requests"
+            )
+        if replies[0] == RETRY_REPLY:  # No progress, so retrying could loop forever.
+            raise PeerProtocolError(self.peer, "deferred every request of a batch")
         for (waiter, op), reply in zip(batch.items(), replies, strict=True):
             if waiter.called:
                 continue
@@ -265,15 +267,15 @@ class BatchQueue:
                 waiter.callback(reply)
             elif not isinstance(reply, ErrorReply):
                 mismatch = f"answered {type(op).__name__} with {type(reply).__name__}"
-                waiter.errback(PeerBroke(self.peer, mismatch))
-            elif reply == AGAIN:
-                self._put(op, waiter)
-                if not self._flushing:
+                waiter.errback(PeerProtocolError(self.peer, mismatch))
+            elif reply == RETRY_REPLY:
+                self._enqueue(op, waiter)
+                if not self._is_flush_scheduled:
                     self._flush_soon()
             else:
                 waiter.errback(Failure(decode_error(self.peer, reply)))
 
 
-def weight(op: AnyRequest) -> int:
+def estimate_size(op: AnyRequest) -> int:
     """Estimate the encoded size of a request in bytes."""
     return 100 + op.payload_bytes()

@@ -25,8 +25,8 @@ from zope.interface import implementer
 from dynamo.http.certificates import (
     BadCertificate,
     FileCertificate,
-    Loaded,
-    explain_refusal,
+    LoadedCertificate,
+    explain_ssl_errors,
     read_chain,
     read_pair,
     read_pem_file,
@@ -35,13 +35,17 @@ from dynamo.http.tls import encrypt_in_steps
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.hosts import PROCESSES_MAX, host_of, member_name
 from dynamo.kernel.settings import ClusterConfig, Settings
-from dynamo.kernel.wire.member_certificates import authority, certified_name, certify
+from dynamo.kernel.wire.member_certificates import (
+    certified_name,
+    issue_certificate,
+    make_ca_certificate,
+)
 from dynamo.text.pem import CertificateWithKey
 
-_WRONG_TIME = (9, 10)
+_VALIDITY_ERRORS = (9, 10)
 """OpenSSL verification errors: certificate not yet valid, certificate expired."""
 
-_UNSIGNED = (2, 7, 18, 19, 20, 21)
+_UNTRUSTED_ERRORS = (2, 7, 18, 19, 20, 21)
 """OpenSSL verification errors for a chain that does not lead to a trusted CA."""
 
 
@@ -66,7 +70,7 @@ def member_certificate(
     files = [cluster.tls.ca]
     if cluster.tls.cert is not None and cluster.tls.key is not None:
         files += [cluster.tls.cert, cluster.tls.key]
-    derived_pair = certify(cluster.secrets[0], cluster.name, name, serial())
+    derived_pair = issue_certificate(cluster.secrets[0], cluster.name, name, serial())
     load = partial(_load_for_members, files, name, derived_pair)
     return FileCertificate(files, load, seconds, on_new_authorities)
 
@@ -84,7 +88,9 @@ def accepts_plaintext(cluster: ClusterConfig, members: Iterable[MemberRecord]) -
     )
 
 
-def _load_for_members(files: Sequence[Path], name: str, derived_pair: CertificateWithKey) -> Loaded:
+def _load_for_members(
+    files: Sequence[Path], name: str, derived_pair: CertificateWithKey
+) -> LoadedCertificate:
     """Load the trusted CAs and the certificate of member `name` from the `cluster.tls` files.
 
     If only a CA file is configured, present `derived_pair`. Raise `BadCertificate` if peers would
@@ -93,7 +99,7 @@ def _load_for_members(files: Sequence[Path], name: str, derived_pair: Certificat
     authorities = read_pem_file("cluster.tls.ca", files[0], read_chain)
     pair_files = files[1:]
     key_pair = read_pair("cluster.tls", *pair_files) if pair_files else derived_pair
-    with explain_refusal("cluster.tls"):
+    with explain_ssl_errors("cluster.tls"):
         context = member_context(key_pair, authorities)
         certificate, *chain = x509.load_pem_x509_certificates(key_pair.certificate)
     subject = (
@@ -110,9 +116,9 @@ def _load_for_members(files: Sequence[Path], name: str, derived_pair: Certificat
             [crypto.X509.from_cryptography(issuer) for issuer in chain],
         ).verify_certificate()
     except crypto.X509StoreContextError as error:
-        if error.errors[0] in _WRONG_TIME:
+        if error.errors[0] in _VALIDITY_ERRORS:
             reason = "It or its CA has expired or is not yet valid. Check the clock, or renew it."
-        elif pair_files and error.errors[0] not in _UNSIGNED:
+        elif pair_files and error.errors[0] not in _UNTRUSTED_ERRORS:
             reason = f"OpenSSL reports: {error.errors[2]}."
         elif pair_files:
             reason = "No CA in that file has signed it. Add the issuing CA."
@@ -157,7 +163,7 @@ def member_context(key_pair: CertificateWithKey, authorities: bytes) -> SSL.Cont
     assert store is not None
     for ca_certificate in x509.load_pem_x509_certificates(authorities):
         store.add_cert(crypto.X509.from_cryptography(ca_certificate))
-    context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, _verify)
+    context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, _verify_peer)
     encrypt_in_steps(context)
     return context
 
@@ -198,8 +204,8 @@ class MemberTls:
     def use_secrets(self, secrets: Sequence[str]) -> None:
         """For new connections, derive the certificate from the first secret and trust all
         secrets."""
-        authorities = b"".join(authority(secret, self._cluster) for secret in secrets)
-        key_pair = certify(secrets[0], self._cluster, self._name, self._serial())
+        authorities = b"".join(make_ca_certificate(secret, self._cluster) for secret in secrets)
+        key_pair = issue_certificate(secrets[0], self._cluster, self._name, self._serial())
         self._context = member_context(key_pair, authorities)
 
     def getContext(self) -> SSL.Context:
@@ -207,7 +213,7 @@ class MemberTls:
         return self._context
 
 
-def _verify(connection: Any, certificate: Any, error: int, depth: int, is_valid: int) -> bool:
+def _verify_peer(connection: Any, certificate: Any, error: int, depth: int, is_valid: int) -> bool:
     """Return True if the peer's certificate is valid and belongs to the expected member."""
     expected_name = connection.get_app_data()
     if depth or not expected_name:

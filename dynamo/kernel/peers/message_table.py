@@ -37,10 +37,10 @@ class MessageTable:
             redundancy_messages.MESSAGES,
             *feature_types,
         )
-        self.kinds = tuple(cls for types in type_lists for cls in types)
+        self.message_types = tuple(cls for types in type_lists for cls in types)
         self.substitutes = substitutes
-        requests = [cls for cls in self.kinds if issubclass(cls, PeerRequest)]
-        replies = [cls for cls in self.kinds if issubclass(cls, PeerReply)]
+        requests = [cls for cls in self.message_types if issubclass(cls, PeerRequest)]
+        replies = [cls for cls in self.message_types if issubclass(cls, PeerReply)]
         self.requests = BatchDecoder[AnyRequest](
             [cls for cls in requests if not cls.is_retired],
             [cls for cls in requests if cls.is_retired],

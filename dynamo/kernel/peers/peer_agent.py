@@ -36,14 +36,14 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import IAgent, IBodyProducer, IResponse
 from zope.interface import implementer
 
-from dynamo.errors import PeerBroke
-from dynamo.http.tls import TlsTransport, tcp_below
+from dynamo.errors import PeerProtocolError
+from dynamo.http.tls import TlsTransport, unwrap_tls
 from dynamo.kernel.peers.member_tls import dial_member
 from dynamo.runtime.direct_write import DirectWriter
 from dynamo.runtime.stalls import timed
 
 SCHEME = b"http://"
-CONNECT_S = 2.0
+CONNECT_TIMEOUT_S = 2.0
 IDLE_MAX = 64
 """Maximum idle connections per peer. A TLS handshake costs about as much CPU as sending a chunk."""
 
@@ -61,13 +61,13 @@ TRANSFER_BYTES = 1024 * 1024
 READ_BYTES = 64 * 1024
 """Initial read buffer size. A chunk-sized buffer would make small requests 25% more expensive."""
 
-ANSWER_BYTES_MAX = 64 * 1024 * 1024
+RESPONSE_BYTES_MAX = 64 * 1024 * 1024
 """Maximum response size. A larger response is a protocol error."""
 
 PEERS_MAX = 4096
 """Maximum number of cached peer addresses."""
 
-OWN_FIELDS = b"x-dynamo-"
+DYNAMO_HEADER_PREFIX = b"x-dynamo-"
 """Prefix of the headers of an error response that are passed to treq. `Content-Encoding` must not
 reach treq, which would decompress the body without a size limit."""
 
@@ -75,7 +75,7 @@ _DONE = Failure(ResponseDone())
 
 
 @implementer(IBodyProducer)
-class WholeBody:
+class InMemoryBody:
     """An in-memory request body whose buffers are written without being joined."""
 
     def __init__(self, *pieces: bytes) -> None:
@@ -93,7 +93,7 @@ class WholeBody:
     resumeProducing = stopProducing = pauseProducing
 
 
-_NO_BODY = WholeBody()
+_NO_BODY = InMemoryBody()
 
 
 @implementer(IResponse)
@@ -143,7 +143,7 @@ class PeerConnection(Protocol):
         self._peer = peer
         self._writer: DirectWriter | None = None
         """Writes directly to the socket. None for TLS connections."""
-        self._answer: Deferred[IResponse] | None = None
+        self._response: Deferred[IResponse] | None = None
         self._fields: dict[bytes, bytes] = {}
         self._body: list[bytes] = []
         # The parser calls the attributes whose names begin with `on_`.
@@ -161,26 +161,26 @@ class PeerConnection(Protocol):
     def connectionMade(self) -> None:
         if isinstance(self.transport, Connection):
             self._writer = DirectWriter(self.transport)
-        self._tcp = tcp_below(self.transport)
+        self._tcp = unwrap_tls(self.transport)
         # Requests are written whole, so Nagle's algorithm would only add latency.
         self._tcp.setTcpNoDelay(True)
         # Raise Twisted's limit of 128 KiB, so that a chunk needs one system call.
         self._tcp.SEND_LIMIT = TRANSFER_BYTES
         self._tcp.bufferSize = READ_BYTES
 
-    def ask(self, request: list[bytes], is_large: bool) -> Deferred[IResponse]:
+    def send(self, request: list[bytes], is_large: bool) -> Deferred[IResponse]:
         """Send an encoded HTTP request. Cancelling the Deferred aborts the connection."""
         self.is_unused = False
         self._is_large = is_large
-        self._answer = Deferred(self._abort)
+        self._response = Deferred(self._abort)
         if self._writer is None:
             self.transport.writeSequence(request)
         else:
             self._writer.write_all(request)
-        return self._answer
+        return self._response
 
     def _abort(self, _: object) -> None:
-        self._answer = None
+        self._response = None
         self.transport.abortConnection()
 
     def close(self) -> None:
@@ -190,7 +190,7 @@ class PeerConnection(Protocol):
 
     @timed
     def dataReceived(self, data: bytes) -> None:
-        if self._answer is None:
+        if self._response is None:
             if self in self._peer.idle:
                 self.close()  # Unsolicited data.
             return
@@ -200,10 +200,12 @@ class PeerConnection(Protocol):
         try:
             self._parser.feed_data(data)
         except (HttpParserError, HttpParserUpgrade) as error:
-            self._break(error)
+            self._abort_with_error(error)
             return
-        if self._size > ANSWER_BYTES_MAX:
-            self._break(PeerBroke(self._peer.host.decode(), "sent a response that is too large"))
+        if self._size > RESPONSE_BYTES_MAX:
+            self._abort_with_error(
+                PeerProtocolError(self._peer.host.decode(), "sent a response that is too large")
+            )
         elif self._is_complete:
             self._finish()
 
@@ -216,12 +218,12 @@ class PeerConnection(Protocol):
                 connection.close()
         self._fail(reason)
 
-    def _break(self, error: Exception) -> None:
+    def _abort_with_error(self, error: Exception) -> None:
         self.transport.abortConnection()
         self._fail(Failure(error))
 
     def _fail(self, reason: Failure) -> None:
-        waiter, self._answer = self._answer, None
+        waiter, self._response = self._response, None
         if waiter is not None:
             waiter.errback(reason)
 
@@ -230,12 +232,12 @@ class PeerConnection(Protocol):
         headers = Headers()
         if code >= 400:
             for name, value in self._fields.items():
-                if name.lower().startswith(OWN_FIELDS):
+                if name.lower().startswith(DYNAMO_HEADER_PREFIX):
                     headers.addRawHeader(name, value)
         response = PeerResponse(code, headers, b"".join(self._body))
         self._fields.clear()
         self._body.clear()
-        waiter, self._answer = self._answer, None
+        waiter, self._response = self._response, None
         idle = self._peer.idle
         self._tcp.bufferSize = READ_BYTES
         if len(idle) < self._peer.idle_max and not self._is_last:
@@ -252,7 +254,7 @@ class PeerConnection(Protocol):
         self._is_last = not self._parser.should_keep_alive()
 
 
-class _Dial(Factory):
+class _ConnectionFactory(Factory):
     """The factory for one connection attempt. Attempts often fail, so they are not logged."""
 
     noisy = False
@@ -284,13 +286,13 @@ class PeerAgent:
         headers: Headers | None = None,
         bodyProducer: Any = None,
     ) -> Deferred[IResponse]:
-        """Send a request, with a `WholeBody` or None as `bodyProducer`.
+        """Send a request, with a `InMemoryBody` or None as `bodyProducer`.
 
         Fails if the connection cannot be opened, or is lost before the response is complete.
         """
         path_start = uri.index(b"/", len(SCHEME))
         peer = self._peers.get(uri[:path_start]) or self._add_peer(uri[:path_start])
-        body: WholeBody = bodyProducer or _NO_BODY
+        body: InMemoryBody = bodyProducer or _NO_BODY
         head = b"%b %b HTTP/1.1\r\nHost: %b\r\n" % (method, uri[path_start:], peer.host)
         if headers is not None:
             for name, values in headers.getAllRawHeaders():
@@ -302,15 +304,15 @@ class PeerAgent:
         if not is_large:
             request = [b"".join(request)]
         if peer.idle:
-            return (peer.idle.popleft() if is_large else peer.idle.pop()).ask(request, is_large)
+            return (peer.idle.popleft() if is_large else peer.idle.pop()).send(request, is_large)
         if self._idle_check is None:
             self._idle_check = self._reactor.callLater(IDLE_S, self._close_unused)
-        factory = _Dial(peer)
+        factory = _ConnectionFactory(peer)
         connection_attempt: Deferred[Any] = peer.endpoint.connect(factory)
 
         def send(_: object) -> Deferred[IResponse]:
             peer.connected_at = self._reactor.seconds()
-            return factory.connection.ask(request, is_large)
+            return factory.connection.send(request, is_large)
 
         return connection_attempt.addCallback(send)
 
@@ -331,7 +333,7 @@ class PeerAgent:
             for connection in list(peer.idle):
                 connection.close()
 
-    def start_over(self) -> None:
+    def reset(self) -> None:
         """Retire all existing connections, so that later requests open new ones."""
         self.close()
         self._peers.clear()
@@ -350,7 +352,7 @@ class PeerAgent:
     def _add_peer(self, origin: bytes) -> _Peer:
         """Create the pool entry for `origin`, the scheme and authority of a URL."""
         if len(self._peers) >= PEERS_MAX:
-            self.start_over()
+            self.reset()
         if any(not 0x20 < byte < 0x7F for byte in origin):
             raise ValueError(f"{origin!r} is not a valid address of a peer")
         name, _, host = origin[len(SCHEME) :].rpartition(b"@")
@@ -366,7 +368,7 @@ class PeerAgent:
         # detecting a refused connection.
         host = uri.host.decode()
         if isIPAddress(host):
-            return TCP4ClientEndpoint(self._reactor, host, uri.port, CONNECT_S)
+            return TCP4ClientEndpoint(self._reactor, host, uri.port, CONNECT_TIMEOUT_S)
         if isIPv6Address(host):
-            return TCP6ClientEndpoint(self._reactor, host, uri.port, CONNECT_S)
-        return HostnameEndpoint(self._reactor, uri.host, uri.port, timeout=CONNECT_S)
+            return TCP6ClientEndpoint(self._reactor, host, uri.port, CONNECT_TIMEOUT_S)
+        return HostnameEndpoint(self._reactor, uri.host, uri.port, timeout=CONNECT_TIMEOUT_S)

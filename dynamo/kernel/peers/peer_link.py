@@ -18,22 +18,22 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.web.http_headers import Headers
 from twisted.web.iweb import IResponse
 
-from dynamo.errors import PeerBroke, PeerFault, PeerUnreachable
+from dynamo.errors import PeerFault, PeerProtocolError, PeerUnreachable
 from dynamo.kernel.interfaces import LocalMember
-from dynamo.kernel.peers.peer_agent import WholeBody
+from dynamo.kernel.peers.peer_agent import InMemoryBody
 from dynamo.kernel.peers.treq_client import NO_COOKIES, PeerClient, peer_url, secured_address
 from dynamo.kernel.quorum.latency import PeerLatency
 from dynamo.kernel.quorum.timeout_queue import Timeout, TimeoutQueue
 from dynamo.kernel.wire.member_certificates import certified_name
 from dynamo.kernel.wire.request_signing import ANNOUNCED, ANNOUNCED_FROM, HEADER, TIME
 
-OTHER_SECRET = "has another cluster.secret, cluster.tls or cluster.name"
+SECRET_MISMATCH = "has another cluster.secret, cluster.tls or cluster.name"
 
 UNRESPONSIVE_S = 1.0
 """A request that is cancelled after waiting this many seconds counts as a peer failure, unless
 the whole cluster is that slow."""
 
-Body = bytes | WholeBody
+Body = bytes | InMemoryBody
 
 
 class _ExtensibleTimeout:
@@ -72,24 +72,26 @@ class PeerLink:
         self, client: PeerClient, local_member: LocalMember, name: str, address: str
     ) -> None:
         self._client = client
-        self._me = local_member
+        self._local_member = local_member
         self.name = name
         self.address = address
         self._secured_address = secured_address(address, certified_name(name) if name else "")
         self._clock = client.reactor
         self.latency = PeerLatency()
-        self._ahead_s = 0.0
+        self._clock_skew_s = 0.0
         """Seconds by which the peer's clock is ahead of this node's."""
         self._timeouts: TimeoutQueue | None = None
         """Shared timer for requests with the default timeout, created on first use."""
 
     @property
-    def signs(self) -> bool:
+    def needs_signature(self) -> bool:
         """True if requests must be signed: the cluster has a secret, but this link has no TLS."""
         client = self._client
-        return client.signer.signs and not (client.has_tls and self._me.speaks_tls(self.name))
+        return client.signer.signs and not (
+            client.has_tls and self._local_member.speaks_tls(self.name)
+        )
 
-    async def ask(
+    async def request(
         self,
         method: str,
         path: str,
@@ -107,7 +109,7 @@ class PeerLink:
         for is_repeated in (False, True):
             address = self.address
             headers = None
-            if self._client.has_tls and self._me.speaks_tls(self.name):
+            if self._client.has_tls and self._local_member.speaks_tls(self.name):
                 address = self._secured_address
             elif self._client.signer.signs:
                 headers = self._sign(method.encode(), path.encode(), body)
@@ -123,7 +125,7 @@ class PeerLink:
             except Exception as error:
                 self.latency.add_wait(request, self._clock.seconds())
                 if timer is not None and not timer.active():
-                    self._me.report_request(self.name, False)
+                    self._local_member.report_request(self.name, False)
                     raise PeerUnreachable(
                         self.name, f"did not respond within {timeout:g} s"
                     ) from error
@@ -134,13 +136,13 @@ class PeerLink:
                 self.latency.pending.remove(request)
             timer.cancel()
             self.latency.add_response(request, self._clock.seconds())
-            self._me.report_request(self.name, True)
+            self._local_member.report_request(self.name, True)
             if response.code != 401:
                 return response.code, data
-            if is_repeated or (peer_time := _time_of(response)) is None:
+            if is_repeated or (peer_time := _read_peer_time(response)) is None:
                 break
-            self._ahead_s = peer_time - self._client.wall_clock()
-        raise PeerBroke(self.name or self.address, OTHER_SECRET)
+            self._clock_skew_s = peer_time - self._client.wall_clock()
+        raise PeerProtocolError(self.name or self.address, SECRET_MISMATCH)
 
     def give_up(self) -> None:
         """Expire all in-flight requests that use the default timeout."""
@@ -165,11 +167,11 @@ class PeerLink:
     def _sign(self, method: bytes, path: bytes, request_body: Body) -> Headers:
         """Return the signature headers for a request."""
         body = request_body if isinstance(request_body, bytes) else b"".join(request_body.pieces)
-        now = self._client.wall_clock() + self._ahead_s
+        now = self._client.wall_clock() + self._clock_skew_s
         headers = Headers({HEADER: [self._client.signer.sign(now, method, path, body)]})
         if len(body) > ANNOUNCED_FROM:
             headers.addRawHeader(
-                ANNOUNCED, self._client.signer.announce(now, method, path, len(body))
+                ANNOUNCED, self._client.signer.sign_length(now, method, path, len(body))
             )
         return headers
 
@@ -178,30 +180,32 @@ class PeerLink:
     ) -> Timeout | _ExtensibleTimeout:
         """Call `on_timeout` after `seconds`. Load extends all timeouts except the default one."""
         if seconds != self._client.timeout:
-            return _ExtensibleTimeout(self._clock, seconds, self._me.patience_s, on_timeout)
+            return _ExtensibleTimeout(
+                self._clock, seconds, self._local_member.silence_grace_s, on_timeout
+            )
         if self._timeouts is None:
             self._timeouts = TimeoutQueue(self._clock, seconds)
         return self._timeouts.start_timeout(on_timeout)
 
     def _report_fault(self, error: Exception, waited_s: float) -> PeerFault:
         """Convert an error to a `PeerFault`, and report it to the failure detector if relevant."""
-        if isinstance(error, PeerBroke):
+        if isinstance(error, PeerProtocolError):
             return error
         if isinstance(error, CancelledError):
             # Reads are routinely cancelled when other replicas respond first.
-            if waited_s >= UNRESPONSIVE_S and waited_s >= self._me.patience_s():
-                self._me.report_request(self.name, False)
+            if waited_s >= UNRESPONSIVE_S and waited_s >= self._local_member.silence_grace_s():
+                self._local_member.report_request(self.name, False)
             return PeerUnreachable(self.name, "did not answer before the request was cancelled")
-        self._me.report_request(self.name, False)
+        self._local_member.report_request(self.name, False)
         if isinstance(error, ConnectError | ConnectingCancelledError):
             return PeerUnreachable(self.name, "refused the connection", sent=False)
         if isinstance(error, SSL.Error):
             # The secrets differ, or another node now has this address.
-            return PeerBroke(self.name or self.address, OTHER_SECRET)
+            return PeerProtocolError(self.name or self.address, SECRET_MISMATCH)
         return PeerUnreachable(self.name, f"the request failed ({error})")
 
 
-def _time_of(response: IResponse) -> float | None:
+def _read_peer_time(response: IResponse) -> float | None:
     """Return the peer's wall-clock time from a 401 response, or None if missing or invalid."""
     try:
         peer_time = float(response.headers.getRawHeaders(TIME, [b""])[0])

@@ -20,7 +20,7 @@ from dynamo.errors import (
     Corrupt,
     DynamoError,
     MissingChunks,
-    PeerBroke,
+    PeerProtocolError,
     PeerRefused,
     PeerUnreachable,
     StorageFault,
@@ -29,7 +29,7 @@ from dynamo.errors import (
 from dynamo.kernel.interfaces import LocalMember
 from dynamo.kernel.peers.batch_queue import BatchQueue
 from dynamo.kernel.peers.chunk_queue import ChunkQueue
-from dynamo.kernel.peers.peer_agent import WholeBody
+from dynamo.kernel.peers.peer_agent import InMemoryBody
 from dynamo.kernel.peers.peer_link import Body, PeerLink
 from dynamo.kernel.peers.treq_client import PeerClient
 from dynamo.kernel.quorum.latency import DISK_COST, LOOKUP_COST
@@ -53,7 +53,7 @@ from dynamo.kernel.wire.protocol import CHUNK_BATCHES, FORWARDED_WRITES, REDUNDA
 CLIENT_LANES = (READS, WRITES, SCANS, CHUNK_LISTS)
 """Request classes that affect client latency, and are therefore pipelined to distant peers."""
 
-REFUSALS = (400, 413)
+REJECTION_STATUSES = (400, 413)
 """HTTP statuses with which a peer rejects a malformed or oversized batch."""
 
 
@@ -71,7 +71,7 @@ class RemoteReplica:
         self, client: PeerClient, local_member: LocalMember, name: str, address: str
     ) -> None:
         self._client = client
-        self._me = local_member
+        self._local_member = local_member
         self.name = name
         self.address = address
         self._link = PeerLink(client, local_member, name, address)
@@ -101,7 +101,7 @@ class RemoteReplica:
             return fail(PeerRefused(self.name, "runs an older release, which lacks this operation"))
         return substitute(self, op)
 
-    def give_up(self) -> None:
+    def fail_pending(self) -> None:
         error = PeerUnreachable(self.name, "is down", sent=False)
         for queue in list(self._queues.values()):
             queue.fail_waiting(error)
@@ -116,7 +116,7 @@ class RemoteReplica:
             self._client.reactor,
             partial(self._send_batch, cost if has_clients else inf),
             lane.in_flight_max,
-            self._client.filled,
+            self._client.nonempty_queues,
             is_slow=self._client.is_slow if lane is READS else lambda: False,
             gathers=lane is READS,
             is_quiet=self._client.is_quiet if lane is READS else lambda: False,
@@ -135,27 +135,27 @@ class RemoteReplica:
         self, digest: bytes, data: bytes, upload: bytes = b"", *, is_verified: bool = False
     ) -> Deferred[None]:
         # Signed requests are not batched: the peer would have to buffer a batch to verify it.
-        if self._protocol.version_of(self.name) < CHUNK_BATCHES or self._link.signs:
+        if self._protocol.version_of(self.name) < CHUNK_BATCHES or self._link.needs_signature:
             status = Deferred.fromCoroutine(self._send_chunk(digest, data, upload))
         else:
             self._chunks = self._chunks or ChunkQueue(self._client.reactor, self._send_chunks)
             status = self._chunks.put(digest, data, upload)
         return status.addCallback(self._require_stored)
 
-    async def hello(self, timeout: float, *, asker: str = "") -> NodeInfo:
-        path = "/peer/hello" + (f"?for={quote(asker)}" if asker else "")
-        _, data = await self._link.ask("GET", path, timeout=timeout)
+    async def hello(self, timeout: float, *, requester: str = "") -> NodeInfo:
+        path = "/peer/hello" + (f"?for={quote(requester)}" if requester else "")
+        _, data = await self._link.request("GET", path, timeout=timeout)
         try:
             return node_info.decode_hello(data)
-        except PeerBroke as error:
-            raise PeerBroke(self.name or self.address, error.detail) from None
+        except PeerProtocolError as error:
+            raise PeerProtocolError(self.name or self.address, error.detail) from None
 
     async def exchange_state(self, state: bytes, timeout: float) -> bytes:
-        code, data = await self._link.ask("POST", "/peer/state", state, timeout)
+        code, data = await self._link.request("POST", "/peer/state", state, timeout)
         if code == 400 and b"other_cluster" in data:
-            raise PeerBroke(self.name or self.address, "belongs to another cluster.name")
+            raise PeerProtocolError(self.name or self.address, "belongs to another cluster.name")
         if code != 200:
-            raise PeerBroke(
+            raise PeerProtocolError(
                 self.name or self.address, f"returned HTTP {code} for a member list exchange"
             )
         return data
@@ -167,35 +167,37 @@ class RemoteReplica:
         """
         if self._protocol.is_refused(self.name):
             raise PeerUnreachable(self.name, "runs a release that is too old", sent=False)
-        body = encode_batch(ops, self._me.origin())
-        send = self._ask if ops[0].is_idempotent else self._link.ask
+        body = encode_batch(ops, self._local_member.origin())
+        send = self._request_with_retry if ops[0].is_idempotent else self._link.request
         code, data = await send("POST", "/peer/ops", body, cost=cost)
-        if code in REFUSALS and len(ops) > 1:
+        if code in REJECTION_STATUSES and len(ops) > 1:
             half = len(ops) // 2
             first_replies = await self._send_batch(cost, ops[:half])
             return [*first_replies, *await self._send_batch(cost, ops[half:])]
-        if code in REFUSALS:
+        if code in REJECTION_STATUSES:
             reason = f"returned HTTP {code} for an operation of {len(body)} bytes"
             return [ErrorReply(PeerRefused.code, reason)]
         if code != 200:
-            raise PeerBroke(self.name, f"returned HTTP {code} for a batch")
-        origin, replies = self._client.messages.replies.open(data)
+            raise PeerProtocolError(self.name, f"returned HTTP {code} for a batch")
+        origin, replies = self._client.messages.replies.decode(data)
         if origin is not None:
-            self._me.record_origin(origin)
+            self._local_member.record_origin(origin)
         return replies
 
-    async def _ask(self, method: str, path: str, body: Body, *, cost: float) -> tuple[int, bytes]:
+    async def _request_with_retry(
+        self, method: str, path: str, body: Body, *, cost: float
+    ) -> tuple[int, bytes]:
         """Send an idempotent request, and retry once if the connection was reset.
 
         A pooled connection to a peer that lost power looks open until it is used.
         """
         try:
-            return await self._link.ask(method, path, body, cost=cost)
+            return await self._link.request(method, path, body, cost=cost)
         except PeerUnreachable as fault:
             if not isinstance(fault.__cause__, ConnectionLost):
                 raise
             with suppress(PeerUnreachable):
-                return await self._link.ask(method, path, body, cost=cost)
+                return await self._link.request(method, path, body, cost=cost)
             raise  # Only the first error shows that the request may have arrived.
 
     async def _transfer_chunks(
@@ -204,7 +206,9 @@ class RemoteReplica:
         """Read or write `count` chunks. Concurrent transfers share the link, so each costs more."""
         self._chunks_in_flight += count
         try:
-            return await self._ask(method, path, body, cost=DISK_COST * self._chunks_in_flight)
+            return await self._request_with_retry(
+                method, path, body, cost=DISK_COST * self._chunks_in_flight
+            )
         finally:
             self._chunks_in_flight -= count
 
@@ -228,7 +232,7 @@ class RemoteReplica:
         if refusal.error == MissingChunks.code:
             return MissingChunks((digest,))
         if refusal.error not in (Corrupt.code, StorageFault.code):
-            return PeerBroke(self.name, f"returned HTTP {code} for a chunk read")
+            return PeerProtocolError(self.name, f"returned HTTP {code} for a chunk read")
         is_exact = self._protocol.version_of(self.name) >= REDUNDANCY_REPORTS
         error_type = Corrupt if refusal.error == Corrupt.code and is_exact else StorageFault
         return error_type(f"{self.name}: {refusal.detail}")
@@ -238,7 +242,7 @@ class RemoteReplica:
         code, _ = await self._transfer_chunks("PUT", path, data)
         return code
 
-    async def _send_chunks(self, body: WholeBody, count: int) -> Sequence[int]:
+    async def _send_chunks(self, body: InMemoryBody, count: int) -> Sequence[int]:
         code, data = await self._transfer_chunks("POST", "/peer/chunks", body, count)
         return decode_statuses(self.name, data, count) if code == 200 else [code] * count
 
@@ -246,4 +250,4 @@ class RemoteReplica:
         if code == 507:
             raise StorageFull(f"The disk of {self.name} is full.")
         if code != 200:
-            raise PeerBroke(self.name, f"returned HTTP {code} for a chunk write")
+            raise PeerProtocolError(self.name, f"returned HTTP {code} for a chunk write")

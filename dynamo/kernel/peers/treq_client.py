@@ -14,11 +14,11 @@ from twisted.internet.interfaces import IOpenSSLContextFactory
 
 from dynamo.kernel.peers.batch_queue import BatchQueue
 from dynamo.kernel.peers.message_table import MessageTable
-from dynamo.kernel.peers.peer_agent import ANY_MEMBER, PEERS_MAX, SCHEME, PeerAgent, WholeBody
+from dynamo.kernel.peers.peer_agent import ANY_MEMBER, PEERS_MAX, SCHEME, InMemoryBody, PeerAgent
 from dynamo.kernel.wire.request_signing import Signer
 
 
-class ClosedJar(IndexableCookieJar):
+class EmptyCookieJar(IndexableCookieJar):
     """A cookie jar that stays empty. Peers have no use for cookies."""
 
     def __iter__(self) -> Iterator[Any]:
@@ -31,7 +31,7 @@ class ClosedJar(IndexableCookieJar):
         """Ignore cookies in peer responses."""
 
 
-NO_COOKIES = ClosedJar()
+NO_COOKIES = EmptyCookieJar()
 
 
 class PeerUrl(EncodedURL):
@@ -70,11 +70,11 @@ def peer_client(
 ) -> tuple[HTTPClient, PeerAgent]:
     """Return the treq client for peer requests and its agent, which the caller must close."""
     agent = PeerAgent(reactor, tls)
-    return HTTPClient(agent, NO_COOKIES, _whole_body), agent
+    return HTTPClient(agent, NO_COOKIES, _to_body_producer), agent
 
 
-def _whole_body(data: Any) -> WholeBody:
-    return data if isinstance(data, WholeBody) else WholeBody(data)
+def _to_body_producer(data: Any) -> InMemoryBody:
+    return data if isinstance(data, InMemoryBody) else InMemoryBody(data)
 
 
 @attrs.frozen(kw_only=True)
@@ -99,5 +99,5 @@ class PeerClient:
     is_quiet: Callable[[], bool] = lambda: False
     """Returns True while this node is nearly idle, with about one request in progress."""
 
-    filled: set[BatchQueue] = attrs.field(factory=set)
+    nonempty_queues: set[BatchQueue] = attrs.field(factory=set)
     """The batch queues that hold unsent requests."""

@@ -23,25 +23,25 @@ class WorkInFlight:
     _epoch: int = 1
     """The current epoch, advanced by `advance_epoch`."""
 
-    _held: dict[int, int] = attrs.field(factory=dict)
+    _ref_counts: dict[int, int] = attrs.field(factory=dict)
     """Reference count by epoch."""
 
     def enter(self, epoch: int = 0) -> int:
         """Take a reference on the current epoch, or on `epoch`. Pass the result to `leave`."""
         epoch = epoch or self._epoch
-        self._held[epoch] = self._held.get(epoch, 0) + 1
+        self._ref_counts[epoch] = self._ref_counts.get(epoch, 0) + 1
         return epoch
 
     def leave(self, epoch: int) -> None:
         """Release a reference taken by `enter`."""
-        count = self._held[epoch] - 1
+        count = self._ref_counts[epoch] - 1
         if count:
-            self._held[epoch] = count
+            self._ref_counts[epoch] = count
         else:
-            del self._held[epoch]
+            del self._ref_counts[epoch]
 
     @contextmanager
-    def work(self) -> Iterator[int]:
+    def track(self) -> Iterator[int]:
         """Hold a reference on the current epoch for the duration of a block, and yield the
         epoch."""
         epoch = self.enter()
@@ -52,7 +52,7 @@ class WorkInFlight:
 
     def is_quiet(self) -> bool:
         """Return True if at most one request, and the tail of the previous one, is in flight."""
-        return sum(self._held.values()) <= 2
+        return sum(self._ref_counts.values()) <= 2
 
     def advance_epoch(self) -> int:
         """Start a new epoch and return it."""
@@ -61,7 +61,7 @@ class WorkInFlight:
 
     def has_passed(self, barrier_epoch: int) -> bool:
         """Return True if all operations that began before `barrier_epoch` have finished."""
-        return all(epoch >= barrier_epoch for epoch in self._held)
+        return all(epoch >= barrier_epoch for epoch in self._ref_counts)
 
 
 @attrs.define
@@ -71,7 +71,7 @@ class KeyWatches:
     A member's new round replaces its previous one. A second watcher of a key invalidates the first.
     """
 
-    _watched: dict[RecordId, tuple[str, int]] = attrs.field(factory=dict)
+    _watches: dict[RecordId, tuple[str, int]] = attrs.field(factory=dict)
     """For each key monitored for writes: the member purging its tombstone, and the purge round."""
 
     _rounds: dict[str, tuple[int, tuple[RecordId, ...]]] = attrs.field(factory=dict)
@@ -81,23 +81,23 @@ class KeyWatches:
         """Start monitoring keys for writes during a member's tombstone purge round."""
         old_round, old_keys = self._rounds.get(purger, (0, ()))
         for key in old_keys:
-            if self._watched.get(key) == (purger, old_round):
-                del self._watched[key]
+            if self._watches.get(key) == (purger, old_round):
+                del self._watches[key]
         new_keys = tuple(keys)
         self._rounds[purger] = (round_number, new_keys)
         for key in new_keys:
-            self._watched[key] = (purger, round_number)
+            self._watches[key] = (purger, round_number)
 
-    def key_touched(self, bucket_id: bytes, key: bytes) -> None:
+    def record_write(self, bucket_id: bytes, key: bytes) -> None:
         """Record a current or imminent write to a key, which cancels its pending tombstone
         purge."""
-        if self._watched:
-            self._watched.pop((bucket_id, key), None)
+        if self._watches:
+            self._watches.pop((bucket_id, key), None)
 
     def is_untouched(self, purger: str, round_number: int, key: RecordId) -> bool:
         """Return True if the key has been monitored, and not written, throughout this purge
         round."""
-        return self._watched.get(key) == (purger, round_number)
+        return self._watches.get(key) == (purger, round_number)
 
     def __len__(self) -> int:
-        return len(self._watched)
+        return len(self._watches)

@@ -64,7 +64,7 @@ class _Tally(msgspec.Struct):
     needed: int
     """The required number of responses: R or W."""
 
-    open: set[str] = set()
+    pending: set[str] = set()
     """Nodes with a request in flight."""
 
     faults: dict[str, str] = {}
@@ -74,7 +74,7 @@ class _Tally(msgspec.Struct):
     """Number of additional nodes that could still be contacted."""
 
     def add_request(self, name: str) -> None:
-        self.open.add(name)
+        self.pending.add(name)
 
 
 class WriteTally(_Tally):
@@ -92,37 +92,37 @@ class WriteTally(_Tally):
     """Maps each fallback node to the owner that it substitutes for."""
 
     def add_ack(self, name: str, context: Context) -> None:
-        self.open.discard(name)
+        self.pending.discard(name)
         self.faults.pop(name, None)
         self.acks[name] = context
 
     def add_fault(self, name: str, reason: str) -> None:
-        self.open.discard(name)
+        self.pending.discard(name)
         if name not in self.acks:
             self.faults[name] = reason
 
     @property
     def verdict(self) -> Verdict:
         acks = len(self.acks)
-        max_acks = len(self.acks) + len(self.open)
+        max_acks = len(self.acks) + len(self.pending)
         if self.fallback_for:
             owners = {self.fallback_for.get(name, name) for name in self.acks}
             acks = len(owners)
-            max_acks = len(owners.union(self.fallback_for.get(name, name) for name in self.open))
+            max_acks = len(owners.union(self.fallback_for.get(name, name) for name in self.pending))
         if acks >= self.needed:
             return "won"
         return "lost" if max_acks + self.spare < self.needed else "pending"
 
     def depends_on(self, name: str) -> bool:
         """Return True if the write fails unless this node acknowledges it."""
-        return replace(self, open=self.open - {name}).verdict == "lost"
+        return replace(self, pending=self.pending - {name}).verdict == "lost"
 
     def fault_summary(self) -> str:
         """Describe the failed and pending requests, for an error message."""
-        return fault_clause(self.faults, self.open)
+        return describe_faults(self.faults, self.pending)
 
 
-NOBODY: frozenset[str] = frozenset()
+NO_NODES: frozenset[str] = frozenset()
 
 
 class ReadTally(_Tally):
@@ -146,28 +146,28 @@ class ReadTally(_Tally):
     hint_holders: set[str] = set()
     """Nodes queried only for their hints. They do not count towards R."""
 
-    fallbacks: frozenset[str] = NOBODY
+    fallbacks: frozenset[str] = NO_NODES
     """Targets that are fallbacks for an owner."""
 
-    gone: frozenset[str] = NOBODY
+    down_owners: frozenset[str] = NO_NODES
     """Owners that are believed to be down."""
 
-    unasked: int = 0
+    unqueried: int = 0
     """Number of target nodes not yet queried."""
 
-    patient: bool = True
+    awaits_owners: bool = True
     """False once the coordinator has stopped waiting for unresponsive owners."""
 
-    def add_answer(self, name: str, record: Record, awaiting: Iterable[str] = ()) -> None:
-        self.open.discard(name)
+    def add_response(self, name: str, record: Record, awaiting: Iterable[str] = ()) -> None:
+        self.pending.discard(name)
         self.records[name] = record
-        self.awaiting[name] = frozenset(awaiting) if awaiting else NOBODY
+        self.awaiting[name] = frozenset(awaiting) if awaiting else NO_NODES
 
     def add_fault(self, name: str, reason: str) -> None:
-        self.open.discard(name)
+        self.pending.discard(name)
         self.faults[name] = reason
 
-    def counted(self) -> tuple[str, ...]:
+    def counted_nodes(self) -> tuple[str, ...]:
         """Return the nodes whose answers count towards R, in order of arrival."""
         if not (self.hint_holders or any(self.awaiting.values())):
             return tuple(self.records)
@@ -179,28 +179,28 @@ class ReadTally(_Tally):
 
     @property
     def verdict(self) -> Verdict:
-        counted_nodes = self.counted()
+        counted_nodes = self.counted_nodes()
         if len(counted_nodes) >= self.needed:
             if not self.fallbacks:
                 return "won"
             # Enough owners have answered. Otherwise wait while more of them may still answer.
             if sum(name not in self.fallbacks for name in counted_nodes) >= self.needed:
                 return "won"
-            if not self.unasked and not (self.patient and self.open - self.gone):
+            if not self.unqueried and not (self.awaits_owners and self.pending - self.down_owners):
                 return "won"
-        return "pending" if self._possible() >= self.needed else "lost"
+        return "pending" if self._max_responses() >= self.needed else "lost"
 
-    def _possible(self) -> int:
+    def _max_responses(self) -> int:
         """Return an upper bound on the responses that can still count; exact only below
         `needed`."""
-        upper_bound = len(self.open - self.hint_holders) + self.spare
+        upper_bound = len(self.pending - self.hint_holders) + self.spare
         if upper_bound >= self.needed:
             return upper_bound
         for name, awaited in self.awaiting.items():
             if name not in self.hint_holders:
                 # This answer can still count if each member on which it depends may still answer.
                 unqueried_nodes = [
-                    a for a in awaited if a not in self.records and a not in self.open
+                    a for a in awaited if a not in self.records and a not in self.pending
                 ]
                 upper_bound += all(self.spare and a not in self.faults for a in unqueried_nodes)
         return upper_bound
@@ -216,19 +216,23 @@ class ReadTally(_Tally):
         usable_sets = [
             names for names in missing_sets if (names - absent_nodes).isdisjoint(self.faults)
         ]
-        undecided_count = len(self.open - self.hint_holders - absent_nodes) + self.spare
+        undecided_count = len(self.pending - self.hint_holders - absent_nodes) + self.spare
         unblocked_count = sum(names.isdisjoint(absent_nodes) for names in usable_sets)
         return unblocked_count + undecided_count < self.needed <= len(usable_sets) + undecided_count
 
-    def merged(self, latest: bool) -> Record:
+    def merge_records(self, keeps_latest: bool) -> Record:
         """Merge all received records, by last-write-wins if `keeps_latest` is set."""
         merged_record = EMPTY
         for record in self.records.values():
             merged_record = (
-                record if merged_record is EMPTY else merged_record.merge(record, latest=latest)
+                record
+                if merged_record is EMPTY
+                else merged_record.merge(record, latest=keeps_latest)
             )
         return (
-            merged_record.newest() if latest and len(merged_record.versions) > 1 else merged_record
+            merged_record.newest()
+            if keeps_latest and len(merged_record.versions) > 1
+            else merged_record
         )
 
     def fault_summary(self) -> str:
@@ -238,10 +242,10 @@ class ReadTally(_Tally):
             absent_nodes = sorted(self.awaiting[name] - set(self.records))
             if absent_nodes:
                 faults[name] = f"may miss writes held by {', '.join(absent_nodes)}"
-        return fault_clause(faults, self.open)
+        return describe_faults(faults, self.pending)
 
 
-def fault_clause(faults: Mapping[str, str], pending: Iterable[str] = ()) -> str:
+def describe_faults(faults: Mapping[str, str], pending: Iterable[str] = ()) -> str:
     """Describe each node's failure or missing response, for an error message."""
     # Some faults are sentences, and some begin with the node's name already.
     clauses = [

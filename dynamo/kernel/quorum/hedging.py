@@ -41,7 +41,7 @@ class PeerLatencies(Protocol):
 class ClusterLoad(Protocol):
     """The part of `ClusterView` that measures the load."""
 
-    def patience_s(self) -> float:
+    def silence_grace_s(self) -> float:
         """Return for how long a live member may be silent because the whole cluster is busy."""
 
 
@@ -78,5 +78,5 @@ class HedgeTimer(TimeoutQueue):
         """Return how long to wait before hedging a request that any of these nodes could serve."""
         delay_s = max(self.seconds, overdue_after_s(self._peers.fastest_s(names, self._cost)))
         if self._load is not None:
-            delay_s = max(delay_s, self._load.patience_s())
+            delay_s = max(delay_s, self._load.silence_grace_s())
         return min(delay_s if self._budget >= 1 else BACKOFF * delay_s, DELAY_MAX_S)

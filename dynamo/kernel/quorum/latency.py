@@ -22,7 +22,7 @@ DISK_COST = 3.0
 """A request's cost is the factor by which it may take longer than the lookup of a record. Samples
 are divided by it, so that a peer does not seem slow because it gets the syncs, scans and chunks."""
 
-Request = tuple[float, float]
+RequestSample = tuple[float, float]
 """The time at which a request was sent, and its cost."""
 
 
@@ -32,19 +32,19 @@ class PeerLatency:
     responded_at: float = -inf
     last_delay_s: float = 0.0
     """By how much the latest response exceeded the round trip."""
-    pending: list[Request] = attrs.field(factory=list)
+    pending: list[RequestSample] = attrs.field(factory=list)
     """The unanswered requests. The transport adds and removes them."""
     _peak_s: float = 0.0
     _updated_at: float = -inf
 
-    def add_response(self, request: Request, now: float) -> None:
+    def add_response(self, request: RequestSample, now: float) -> None:
         sent_at, _ = request
         self.round_trip.add_sample(sent_at, now)
         self.responded_at = now
         self.last_delay_s = now - sent_at - self.round_trip.seconds
         self.add_wait(request, now)
 
-    def add_wait(self, request: Request, now: float) -> None:
+    def add_wait(self, request: RequestSample, now: float) -> None:
         """Record the duration of a request that has ended, with or without a response."""
         sent_at, cost = request
         delay_s = min((now - sent_at - self.round_trip.seconds) / cost, DELAY_MAX_S)

@@ -1,6 +1,6 @@
 """Scatter-gather: send requests to several nodes and wait until enough have responded.
 
-`Poll` tracks pending, answered and failed requests. `HedgedRequest` adds hedging: it queries as few
+`ScatterGather` tracks pending, answered and failed requests. `HedgedRequest` adds hedging: it queries as few
 nodes as possible, and another whenever one fails or is slow.
 """
 
@@ -29,7 +29,7 @@ T = TypeVar("T")
 log = make_logger()
 
 
-class Poll(Generic[K, T]):
+class ScatterGather(Generic[K, T]):
     """Collects responses of type `T` from several nodes.
 
     Requests are keyed by node name, or by a tuple that starts with it. `hedge_timer` sets the
@@ -41,7 +41,7 @@ class Poll(Generic[K, T]):
     timeout_s = inf
     """The client's timeout, if it is shorter than the wait. No hedge is postponed beyond half."""
 
-    _began = _hedged_at = 0.0
+    _wait_started_at = _hedged_at = 0.0
     _timer_due_at = inf
     _overdue: Set[K] = frozenset()
     """The pending requests that the last hedge is racing against."""
@@ -49,39 +49,39 @@ class Poll(Generic[K, T]):
     def __init__(self, clock: IReactorTime, hedge_timer: TimeoutQueue | None = None) -> None:
         self.clock = clock
         self._hedge_timer = hedge_timer
-        self._adaptive = hedge_timer if isinstance(hedge_timer, HedgeTimer) else None
-        self.open: set[K] = set()
+        self._adaptive_timer = hedge_timer if isinstance(hedge_timer, HedgeTimer) else None
+        self.pending: set[K] = set()
         """The pending requests."""
-        self.answers: dict[K, T] = {}
+        self.responses: dict[K, T] = {}
         self.errors: dict[K, BaseException] = {}
         """The errors of failed requests, in arrival order."""
         self.is_over = False
         """True after a wait has ended."""
         self._is_waiting = False
         self._is_enough: Callable[[], bool] | None = None
-        self._done: Deferred[None] | None = None
+        self._waiter: Deferred[None] | None = None
         self._timer: IDelayedCall | Timeout | None = None
-        self._until = inf
+        self._deadline = inf
         self._hook_depth = 0
         """Nesting depth of hook calls. A request that a hook sends may complete synchronously."""
         self._timeline = timeline.current.get()
         self._is_awaited = False
         """True while this wait is charged to a client request's latency trace."""
-        self._last: K | None = None
+        self._current_key: K | None = None
         """The request whose completion is being handled."""
 
-    def ask(self, key: K, deferred: Deferred[T]) -> None:
+    def track(self, key: K, deferred: Deferred[T]) -> None:
         """Track a request, given the Deferred of its response."""
         self.errors.pop(key, None)
-        self.open.add(key)
-        deferred.addBoth(self._ended, key)
+        self.pending.add(key)
+        deferred.addBoth(self._on_result, key)
 
     def wait(self, timeout_s: float, is_enough: Callable[[], bool] | None = None) -> Deferred[None]:
         """Fire when enough responses have arrived, no more can arrive, or `timeout_s` have passed.
 
         `is_enough` overrides the method of that name. Cancelling the Deferred ends the wait.
         """
-        waiter = self._done = Deferred(self._stop)
+        waiter = self._waiter = Deferred(self._stop)
         self._is_enough = is_enough
         self.begin(timeout_s)
         return waiter
@@ -90,38 +90,38 @@ class Poll(Generic[K, T]):
         """Start waiting without a Deferred. `finish` is called when the wait ends."""
         self._is_waiting = True
         self.is_over = False
-        self.go_on()
+        self.advance()
         if self._is_waiting:
             if self._timeline is not None and not self._is_awaited:
                 self._is_awaited = True
                 self._timeline.begin(self)
-            self._began = self._hedged_at = self.clock.seconds()
-            self._until = self._began + timeout_s
+            self._wait_started_at = self._hedged_at = self.clock.seconds()
+            self._deadline = self._wait_started_at + timeout_s
             self._set_timer(
                 inf if self._hedge_timer is None else self._hedge_timer.seconds, timeout_s
             )
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """End the wait if it is satisfied; otherwise query another node if nothing is pending."""
         while self._is_waiting and not self._hook_depth:
             is_enough = self.is_enough() if self._is_enough is None else self._is_enough()
-            if is_enough or not (self.open or self.ask_next()):
+            if is_enough or not (self.pending or self.query_next()):
                 self._end()
-            elif self.open:
+            elif self.pending:
                 return
 
     @property
-    def place(self) -> str:
+    def category(self) -> str:
         """The nodes that the request trace blames for this wait: the last to respond, or all
         pending."""
-        if self._last is not None:
-            return _node_of(self._last)
-        return " ".join(sorted({*map(_node_of, self.open)})) or timeline.WORK
+        if self._current_key is not None:
+            return _node_of(self._current_key)
+        return " ".join(sorted({*map(_node_of, self.pending)})) or timeline.WORK
 
     @property
     def waited_s(self) -> float:
         """The duration of the current wait."""
-        return self.clock.seconds() - self._began
+        return self.clock.seconds() - self._wait_started_at
 
     def release_request(self) -> None:
         """Record that the client no longer waits, and stop charging its request trace."""
@@ -135,7 +135,9 @@ class Poll(Generic[K, T]):
         failures = [
             str(e) if isinstance(e, DynamoError) else f"no answer from {n}" for n, e in errors
         ]
-        pending = [f"no answer from {', '.join(sorted(map(str, self.open)))}"] if self.open else []
+        pending = (
+            [f"no answer from {', '.join(sorted(map(str, self.pending)))}"] if self.pending else []
+        )
         return "; ".join([*failures, *pending])
 
     # The hooks for subclasses.
@@ -144,42 +146,42 @@ class Poll(Generic[K, T]):
         """Return True if the wait can end although requests are pending."""
         return False
 
-    def ask_next(self) -> bool:
+    def query_next(self) -> bool:
         """Send the request to one more node. Return False if none is left."""
         return False
 
     def hedge_candidates(self) -> Iterable[str]:
         """Return the nodes of which the fastest sets the hedging delay."""
-        return map(_node_of, self.open)
+        return map(_node_of, self.pending)
 
     def on_response(self, key: K, response: T) -> None:
-        self.answers[key] = response
+        self.responses[key] = response
 
     def on_error(self, key: K, error: BaseException) -> None:
         """Record a node's error and query another node instead."""
         self.errors[key] = error
         if not self.is_over:
-            self.ask_next()
+            self.query_next()
 
     def on_hedge_timeout(self, remaining_s: float) -> float:
         """Send a hedged request, with `remaining_s` until the deadline. Return the delay until the
         next."""
         assert self._hedge_timer is not None
-        return self._hedge_timer.seconds if self.ask_next() else inf
+        return self._hedge_timer.seconds if self.query_next() else inf
 
     def finish(self) -> None:
         """Called when the wait ends."""
 
-    def _ended(self, result: T | Failure, key: K) -> None:
-        self.open.discard(key)
-        self._last = key
+    def _on_result(self, result: T | Failure, key: K) -> None:
+        self.pending.discard(key)
+        self._current_key = key
         self._hook_depth += 1
         try:
             if not isinstance(result, Failure):
-                if self._adaptive is not None:
-                    self._adaptive.add_response()
+                if self._adaptive_timer is not None:
+                    self._adaptive_timer.add_response()
                     if self._overdue:
-                        self._score_hedge(key, self._adaptive)
+                        self._score_hedge(key, self._adaptive_timer)
                 self.on_response(key, result)
             else:
                 if not result.check(DynamoError, CancelledError, TimeoutError):
@@ -191,8 +193,8 @@ class Poll(Generic[K, T]):
         finally:
             self._hook_depth -= 1
         if self._is_waiting:
-            self.go_on()
-        self._last = None
+            self.advance()
+        self._current_key = None
 
     def _score_hedge(self, responder: K, timer: HedgeTimer) -> None:
         """Charge the last hedge to the budget if all overdue requests have beaten it."""
@@ -211,44 +213,48 @@ class Poll(Generic[K, T]):
 
     def _on_timeout(self, is_last: bool = False) -> None:
         self._timer = None
-        remaining_s = self._until - self.clock.seconds()
+        remaining_s = self._deadline - self.clock.seconds()
         if is_last or remaining_s <= 0:
             self._end()
             return
         delay_s = self._postponement_s()
         if delay_s >= POSTPONEMENT_MIN_S:
             self._set_timer(delay_s, remaining_s)
-        elif self._adaptive and self.clock.seconds() - self._timer_due_at > POSTPONEMENT_MIN_S:
+        elif (
+            self._adaptive_timer and self.clock.seconds() - self._timer_due_at > POSTPONEMENT_MIN_S
+        ):
             # This process was busy or paused, and may not have read the responses yet.
             self._set_timer(POSTPONEMENT_MIN_S, remaining_s)
             self._timer_due_at = inf
         else:
             self._set_timer(self._hedge(remaining_s), remaining_s)
-        self.go_on()
+        self.advance()
 
     def _postponement_s(self) -> float:
         """Return the time until the next hedge is due, given the peers' latencies."""
-        if self._adaptive is None:
+        if self._adaptive_timer is None:
             return 0.0
-        due_at = self._hedged_at + self._adaptive.delay_s(self.hedge_candidates())
-        halfway_at = self._began + min(self.timeout_s, self._until - self._began) / 2
+        due_at = self._hedged_at + self._adaptive_timer.delay_s(self.hedge_candidates())
+        halfway_at = (
+            self._wait_started_at + min(self.timeout_s, self._deadline - self._wait_started_at) / 2
+        )
         return min(due_at, halfway_at) - self.clock.seconds()
 
     def _hedge(self, remaining_s: float) -> float:
         """Call `on_hedge_timeout`, and remember which requests were overdue."""
-        overdue = set(self.open)
+        overdue = set(self.pending)
         self._hedged_at = self.clock.seconds()
         self._hook_depth += 1
         try:
             delay_s = self.on_hedge_timeout(remaining_s)
         finally:
             self._hook_depth -= 1
-        if not self.open <= overdue:
-            self._overdue = overdue & self.open
+        if not self.pending <= overdue:
+            self._overdue = overdue & self.pending
         return delay_s
 
     def _end(self) -> None:
-        waiter = self._done
+        waiter = self._waiter
         self._stop()
         self.finish()
         if waiter is not None:
@@ -259,7 +265,7 @@ class Poll(Generic[K, T]):
         timer = self._timer
         self._is_waiting = False
         self.is_over = True
-        self._timer = self._done = self._is_enough = None
+        self._timer = self._waiter = self._is_enough = None
         if timer is not None:
             timer.cancel()
 
@@ -268,7 +274,7 @@ def _node_of(key: Hashable) -> str:
     return str(key[0] if isinstance(key, tuple) else key)
 
 
-class HedgedRequest(Poll[str, T]):
+class HedgedRequest(ScatterGather[str, T]):
     """A hedged request that queries nodes in preference order until `needed` have responded.
 
     The callback `send` sends it to one node. Each failure or hedging timeout adds the next node.
@@ -281,14 +287,14 @@ class HedgedRequest(Poll[str, T]):
         needed: int,
         hedge_timer: TimeoutQueue,
     ) -> None:
-        Poll.__init__(self, hedge_timer.clock, hedge_timer)
+        ScatterGather.__init__(self, hedge_timer.clock, hedge_timer)
         self._send = send
-        self._left = list(names)
+        self._candidates = list(names)
         self._needed = needed
 
     def start(self, timeout_s: float) -> Deferred[None]:
         """Send the minimum number of requests, and wait up to `timeout_s` for a quorum."""
-        while not self.suffice(self.open | self.answers.keys()) and self.ask_next():
+        while not self.is_quorum(self.pending | self.responses.keys()) and self.query_next():
             pass
         return self.wait(timeout_s)
 
@@ -299,18 +305,18 @@ class HedgedRequest(Poll[str, T]):
         return errors[-1] if errors else None
 
     def is_enough(self) -> bool:
-        return self.suffice(self.answers.keys())
+        return self.is_quorum(self.responses.keys())
 
-    def ask_next(self) -> bool:
-        if not self._left:
+    def query_next(self) -> bool:
+        if not self._candidates:
             return False
-        name = self._left.pop(0)
-        self.ask(name, self._send(name))
+        name = self._candidates.pop(0)
+        self.track(name, self._send(name))
         return True
 
     def hedge_candidates(self) -> Iterable[str]:
-        return (*self.open, *self._left[:1])
+        return (*self.pending, *self._candidates[:1])
 
-    def suffice(self, names: Set[str]) -> bool:
+    def is_quorum(self, names: Set[str]) -> bool:
         """Return True if responses from these nodes would form a quorum."""
         return len(names) >= self._needed

@@ -21,14 +21,14 @@ class RetryBudget:
     """Divides `RETRIES_PER_S` among the requests that wait for a retry."""
 
     _clock: IReactorTime
-    _waiting: int = 0
+    _waiter_count: int = 0
 
     async def wait(self, deadline: float) -> None:
         """Wait for the next attempt. Attempts become more frequent near the `deadline`."""
-        self._waiting += 1
+        self._waiter_count += 1
         remaining_s = deadline - self._clock.seconds()
-        delay_s = min(self._waiting / RETRIES_PER_S, INTERVAL_MAX_S, remaining_s / 2)
+        delay_s = min(self._waiter_count / RETRIES_PER_S, INTERVAL_MAX_S, remaining_s / 2)
         try:
             await deferLater(self._clock, max(delay_s, INTERVAL_MIN_S))  # type: ignore[arg-type]
         finally:
-            self._waiting -= 1
+            self._waiter_count -= 1

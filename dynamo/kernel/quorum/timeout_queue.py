@@ -16,18 +16,18 @@ from twisted.internet.interfaces import IReactorTime
 class Timeout(msgspec.Struct, eq=False):
     """The timeout of one operation."""
 
-    at: float
-    late: Callable[[], None] | None
+    due_at: float
+    callback: Callable[[], None] | None
 
     def active(self) -> bool:
-        return self.late is not None
+        return self.callback is not None
 
     def cancel(self) -> None:
-        self.late = None
+        self.callback = None
 
     def fire(self) -> None:
         """Call the callback, unless the timeout was cancelled."""
-        callback, self.late = self.late, None
+        callback, self.callback = self.callback, None
         if callback is not None:
             callback()
 
@@ -38,34 +38,34 @@ class TimeoutQueue:
     def __init__(self, clock: IReactorTime, seconds: float) -> None:
         self.clock = clock
         self.seconds = seconds
-        self._watched: deque[Timeout] = deque()
-        self._ticking = False
+        self._timeouts: deque[Timeout] = deque()
+        self._is_ticking = False
 
     def start_timeout(self, callback: Callable[[], None]) -> Timeout:
         """Schedule a callback after this queue's fixed delay, and return a handle to cancel it."""
-        timeouts = self._watched
-        while timeouts and timeouts[0].late is None:
+        timeouts = self._timeouts
+        while timeouts and timeouts[0].callback is None:
             # Operations mostly end in the order in which they began.
             timeouts.popleft()
         timeout = Timeout(self.clock.seconds() + self.seconds, callback)
         timeouts.append(timeout)
-        if not self._ticking:
-            self._ticking = True
+        if not self._is_ticking:
+            self._is_ticking = True
             self.clock.callLater(self.seconds, self._tick)
         return timeout
 
     def expire(self) -> None:
         """Fire all timeouts now."""
-        for timeout in list(self._watched):
+        for timeout in list(self._timeouts):
             timeout.fire()
 
     def _tick(self) -> None:
-        timeouts = self._watched
+        timeouts = self._timeouts
         now = self.clock.seconds()
         try:
-            while timeouts and (timeouts[0].at <= now or timeouts[0].late is None):
+            while timeouts and (timeouts[0].due_at <= now or timeouts[0].callback is None):
                 timeouts.popleft().fire()
         finally:
-            self._ticking = bool(timeouts)
+            self._is_ticking = bool(timeouts)
             if timeouts:
-                self.clock.callLater(max(0.0, timeouts[0].at - now), self._tick)
+                self.clock.callLater(max(0.0, timeouts[0].due_at - now), self._tick)

@@ -10,13 +10,13 @@ from collections.abc import Mapping, Sequence
 
 import attrs
 
-from dynamo.errors import DynamoError, NotReady, PeerBroke
+from dynamo.errors import DynamoError, NotReady, PeerProtocolError
 from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.rebalance.partition_pull import PartitionPuller
-from dynamo.kernel.replica.chunk_verification import VERIFIED_AT_ONCE, find_unverified
+from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, find_unverified
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.wire.peer_messages import RecordsVerify
-from dynamo.runtime.outcomes import results_in_batches
+from dynamo.runtime.outcomes import gather_in_batches
 
 
 @attrs.define(eq=False)
@@ -54,9 +54,9 @@ class BulkVerifier:
         replicas: list[Record] = []
         while keys := tuple(record_ids[len(replicas) :]):
             await self.throttle()
-            reply = await self.puller.context.ask(owner, RecordsVerify(keys))
+            reply = await self.puller.context.send(owner, RecordsVerify(keys))
             if not 0 < len(reply.records) <= len(keys):
-                raise PeerBroke(owner, "did not answer with records")
+                raise PeerProtocolError(owner, "did not answer with records")
             self.puller.limit_share(owner, reply.share)
             replicas += reply.records
         return replicas
@@ -71,8 +71,6 @@ class BulkVerifier:
                 unverified.update(await find_unverified(context.view.replica(owner), batch))
             self.chunks_read += len(batch)
 
-        starts = range(0, len(digests), VERIFIED_AT_ONCE)
-        await results_in_batches(
-            verify(digests[start : start + VERIFIED_AT_ONCE]) for start in starts
-        )
+        starts = range(0, len(digests), VERIFY_BATCH)
+        await gather_in_batches(verify(digests[start : start + VERIFY_BATCH]) for start in starts)
         return unverified

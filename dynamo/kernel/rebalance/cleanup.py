@@ -23,8 +23,8 @@ from dynamo.errors import (
     Corrupt,
     DynamoError,
     NotReady,
-    PeerBroke,
     PeerFault,
+    PeerProtocolError,
     PeerRefused,
     StorageFault,
 )
@@ -33,15 +33,15 @@ from dynamo.kernel.merkle import LEAVES_MAX
 from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.rebalance.handover import confirm_record, deliver_what_survives
 from dynamo.kernel.repair.partition_sync import RepairContext
-from dynamo.kernel.replica.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
+from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, confirm_chunks
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.records import purge
 from dynamo.kernel.storage.records.key_index import IndexEntry, index_row
-from dynamo.kernel.storage.records.purge import Shown
+from dynamo.kernel.storage.records.purge import HandedOverRecord
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire.peer_messages import Inspect, Merge, TreeKeys
 from dynamo.log import make_logger
-from dynamo.runtime.outcomes import all_outcomes, all_results
+from dynamo.runtime.outcomes import gather_outcomes, gather_results
 
 LEAVES_AT_ONCE = 16
 """Initial number of Merkle leaves listed per step. It adapts to the key density."""
@@ -95,58 +95,60 @@ class Cleanup(Task):
     dropped: int = 0
     """Records deleted by this process."""
 
-    waits_for: str = ""
+    wait_reason: str = ""
     """Why the cleanup is blocked, or ""."""
 
     _layout: Layout | None = None
-    """The layout for which `_owned` and `_work` are valid."""
+    """The layout for which `_owned_partitions` and `_pending_partitions` are valid."""
 
-    _owned: set[tuple[int, int]] = attrs.field(factory=set)
+    _owned_partitions: set[tuple[int, int]] = attrs.field(factory=set)
     """The (replication factor, partition) pairs that this node must keep."""
 
-    _work: deque[UnownedPartition] = attrs.field(factory=deque)
+    _pending_partitions: deque[UnownedPartition] = attrs.field(factory=deque)
     _commits: int = -1
     """The commit count at the last search. Only a commit can create new work."""
 
     _not_before: float = 0.0
-    _sent: int = 0
+    _sent_bytes: int = 0
     """Bytes that this step has sent to owners."""
 
-    _verified: int = 0
+    _verified_chunks: int = 0
     """Chunks that this step has made the owners verify."""
 
-    _left: int = 0
+    _undeleted_count: int = 0
     """Records that the current pass could not delete."""
 
-    _leaves: int = LEAVES_AT_ONCE
+    _leaves_per_step: int = LEAVES_AT_ONCE
 
     def hurry(self) -> None:
         self._not_before = 0.0
 
     async def step(self) -> bool:
         started_at = self.clock.seconds()
-        if not self._may_delete() or started_at < self._not_before:
+        if not self._check_may_delete() or started_at < self._not_before:
             return False
-        if not self.context.are_trees_current():
+        if not self.context.check_trees_current():
             return False
-        if not self._work and not self._find():
+        if not self._pending_partitions and not self._find_unowned():
             return False
-        unowned = self._work[0]
-        self._sent = 0
-        self._verified = 0
+        unowned = self._pending_partitions[0]
+        self._sent_bytes = 0
+        self._verified_chunks = 0
         dropped_before = self.dropped
-        with self.context.records.in_flight.work():
+        with self.context.records.in_flight.track():
             try:
                 has_more = await self._clean_batch(unowned)
             except (PeerFault, NotReady, CleanupStopped) as error:
                 self._back_off(str(error))
                 return False
         if not has_more:
-            self._work.popleft()
-        if not self._work and self._left:
-            self._back_off(f"{self._left} records could not be copied to all of their owners.")
-        pause_s = max((self.dropped - dropped_before) / KEYS_PER_S, self._sent / BYTES_PER_S)
-        pause_s = max(pause_s, self._verified / VERIFIED_PER_S)
+            self._pending_partitions.popleft()
+        if not self._pending_partitions and self._undeleted_count:
+            self._back_off(
+                f"{self._undeleted_count} records could not be copied to all of their owners."
+            )
+        pause_s = max((self.dropped - dropped_before) / KEYS_PER_S, self._sent_bytes / BYTES_PER_S)
+        pause_s = max(pause_s, self._verified_chunks / VERIFIED_PER_S)
         pause_s -= self.clock.seconds() - started_at
         if pause_s > 0:
             await deferLater(self.clock, pause_s)  # type: ignore[arg-type]
@@ -157,12 +159,12 @@ class Cleanup(Task):
 
     def progress(self) -> tuple[int, int | None]:
         """Return how many records were deleted, and how many are left (0, or None if unknown)."""
-        return self.dropped, None if self._work or self.waits_for else 0
+        return self.dropped, None if self._pending_partitions or self.wait_reason else 0
 
-    def why_failing(self) -> str:
-        return self.waits_for if self.context.view.layout.stage == "steady" else ""
+    def failure_reason(self) -> str:
+        return self.wait_reason if self.context.view.layout.stage == "steady" else ""
 
-    def _may_delete(self) -> bool:
+    def _check_may_delete(self) -> bool:
         """Return True if deleting is allowed now. Discard work planned for another layout."""
         view = self.context.view
         layout = self.context.view.layout
@@ -170,13 +172,13 @@ class Cleanup(Task):
             self._layout = layout
             self._commits = -1
             self._not_before = 0.0
-            self._work.clear()
-            self._owned.clear()
+            self._pending_partitions.clear()
+            self._owned_partitions.clear()
             self._set_wait_reason("")
-        is_allowed = layout.stage != "going" and layout.knows(view.name)
+        is_allowed = layout.stage != "going" and layout.has_member(view.name)
         return is_allowed and self.context.records.merkle_index.is_complete
 
-    def _keepers(self, partition: int, copies: int) -> tuple[str, ...]:
+    def _required_owners(self, partition: int, copies: int) -> tuple[str, ...]:
         """Return the members that must have a record before it is deleted here, or () if this node
         has to keep the partition. If an owner leaves the ring, the pending owners need it too."""
         view = self.context.view
@@ -189,43 +191,45 @@ class Cleanup(Task):
         is_stable = all(map(pending_ring.has_member, owners))
         return owners if is_stable else tuple(dict.fromkeys([*live_owners, *future_owners]))
 
-    def _find(self) -> bool:
+    def _find_unowned(self) -> bool:
         """Look for partitions to clean up, if anything was written since the last search."""
         records = self.context.records
         commits = records.committer.commits
-        if commits == self._commits and not self.waits_for:
+        if commits == self._commits and not self.wait_reason:
             return False
         self._commits = commits
-        for copies, partition in sorted(records.merkle_index.trees() - self._owned):
-            if not self._keepers(partition, copies):
-                self._owned.add((copies, partition))
+        for copies, partition in sorted(records.merkle_index.trees() - self._owned_partitions):
+            if not self._required_owners(partition, copies):
+                self._owned_partitions.add((copies, partition))
             else:
                 leaves = records.merkle_index.leaves(copies, partition)
                 filled_leaves = [leaf for leaf, total in enumerate(leaves) if total]
                 if filled_leaves:
-                    self._work.append(UnownedPartition(copies, partition, filled_leaves))
-        self._left = 0
-        if not self._work:
+                    self._pending_partitions.append(
+                        UnownedPartition(copies, partition, filled_leaves)
+                    )
+        self._undeleted_count = 0
+        if not self._pending_partitions:
             self._set_wait_reason("")
-        return bool(self._work)
+        return bool(self._pending_partitions)
 
     async def _clean_batch(self, unowned: UnownedPartition) -> bool:
         """Clean up the next keys of a partition. Return True if it has more."""
-        leaves = unowned.leaves[: self._leaves]
-        entries, horizon = self.context.trees.listing(
+        leaves = unowned.leaves[: self._leaves_per_step]
+        entries, horizon = self.context.trees.list_entries(
             unowned.copies, unowned.partition, leaves, unowned.after
         )
-        owners = self._keepers(unowned.partition, unowned.copies)
+        owners = self._required_owners(unowned.partition, unowned.copies)
         if not owners:
             raise CleanupStopped("The ring has changed.")
         if entries:
-            self._require(owners)
+            self._require_owners_up(owners)
             self._adapt_batch_size(len(entries), len(leaves))
             chunks = await self._first_chunks(list(entries.values())[:KEYS_AT_ONCE])
             if len(entries) > len(chunks):
                 entries = dict(list(entries.items())[: len(chunks)])
                 horizon = next(reversed(entries))
-            listings, end = await self._ask(unowned, owners, leaves)
+            listings, end = await self._list_owner_keys(unowned, owners, leaves)
             # An owner may have listed fewer keys than this node. Go only as far as all lists do.
             if end and (not horizon or end < horizon):
                 horizon = end
@@ -235,10 +239,10 @@ class Cleanup(Task):
             confirmed_keys = [
                 candidate
                 for candidate in confirmed_keys
-                if await self._confirm(candidate[:2], chunks, owners)
+                if await self._confirm_chunks(candidate[:2], chunks, owners)
             ]
-            dropped = await self._drop(confirmed_keys)
-            self._left += len(entries) - dropped
+            dropped = await self._drop_records(confirmed_keys)
+            self._undeleted_count += len(entries) - dropped
         unowned.after = horizon
         if not horizon:
             del unowned.leaves[: len(leaves)]
@@ -250,7 +254,7 @@ class Cleanup(Task):
         """Return the chunk digests of as many keys as fit in one step, None for corrupt records."""
         records = self.context.records
         record_ids = [(e.bucket_id, e.key) for e in entries]
-        await records.load(record_ids, bytes_max=BYTES_PER_S)
+        await records.preload(record_ids, bytes_max=BYTES_PER_S)
         digests: dict[RecordId, list[bytes] | None] = {}
         count = 0
         for record_id in record_ids:
@@ -265,7 +269,9 @@ class Cleanup(Task):
                 break
         return digests
 
-    async def _read_back(self, confirmed_keys: Sequence[Shown], owner: str) -> list[Shown]:
+    async def _read_back(
+        self, confirmed_keys: Sequence[HandedOverRecord], owner: str
+    ) -> list[HandedOverRecord]:
         """Return the records that `owner` can read from disk, which its index does not prove."""
         records = self.context.records
 
@@ -281,12 +287,12 @@ class Cleanup(Task):
                 return False
             return True
 
-        results = await all_results(
+        results = await gather_results(
             self.context.slots.run(confirm, *candidate[:2]) for candidate in confirmed_keys
         )
         return list(compress(confirmed_keys, results))
 
-    async def _confirm(
+    async def _confirm_chunks(
         self, record_id: RecordId, chunks: dict[RecordId, list[bytes] | None], owners: Sequence[str]
     ) -> bool:
         """Return True once all owners have intact copies of a key's chunks."""
@@ -294,16 +300,16 @@ class Cleanup(Task):
         digests = chunks[record_id]
         if digests is None:
             return False
-        for start in range(0, len(digests), VERIFIED_AT_ONCE):
+        for start in range(0, len(digests), VERIFY_BATCH):
             if view.layout != self._layout:
                 raise CleanupStopped("The ring is changing.")
-            batch = digests[start : start + VERIFIED_AT_ONCE]
-            self._verified += len(batch)
+            batch = digests[start : start + VERIFY_BATCH]
+            self._verified_chunks += len(batch)
             confirmations = (
                 confirm_chunks(view, view.replica(name), record_id, batch) for name in owners
             )
             try:
-                await all_results(confirmations)
+                await gather_results(confirmations)
             except (StorageFault, PeerRefused) as error:
                 log.debug("Keeping a record whose replicas are unverified: {why}", why=error)
                 return False
@@ -312,17 +318,17 @@ class Cleanup(Task):
     def _adapt_batch_size(self, keys: int, leaves: int) -> None:
         """Adapt the number of leaves per step to the observed key density."""
         if keys > KEYS_AT_ONCE:
-            self._leaves = max(1, self._leaves // 2)
-        elif 2 * keys <= KEYS_AT_ONCE and leaves == self._leaves:
-            self._leaves = min(LEAVES_MAX, 2 * self._leaves)
+            self._leaves_per_step = max(1, self._leaves_per_step // 2)
+        elif 2 * keys <= KEYS_AT_ONCE and leaves == self._leaves_per_step:
+            self._leaves_per_step = min(LEAVES_MAX, 2 * self._leaves_per_step)
 
-    def _require(self, owners: Sequence[str]) -> None:
+    def _require_owners_up(self, owners: Sequence[str]) -> None:
         """Raise `NotReady` unless every owner is up."""
         down = [owner for owner in owners if not self.context.view.is_healthy(owner)]
         if down:
             raise NotReady(f"{', '.join(down)} must be up, to take over records stored here.")
 
-    async def _ask(
+    async def _list_owner_keys(
         self, unowned: UnownedPartition, owners: Sequence[str], leaves: Sequence[int]
     ) -> tuple[list[dict[bytes, int]], bytes]:
         """Return each owner's fingerprints for these leaves, by index key, and the last index key
@@ -330,11 +336,11 @@ class Cleanup(Task):
         op = TreeKeys(unowned.copies, unowned.partition, tuple(leaves), unowned.after)
         listings = []
         ends = []
-        replies = await all_results(self.context.ask(owner, op) for owner in owners)
+        replies = await gather_results(self.context.send(owner, op) for owner in owners)
         for owner, reply in zip(owners, replies, strict=True):
             if reply.last:
                 if reply.last <= unowned.after:
-                    raise PeerBroke(owner, "sent the same keys twice")
+                    raise PeerProtocolError(owner, "sent the same keys twice")
                 ends.append(reply.last)
             listings.append(
                 {
@@ -349,12 +355,12 @@ class Cleanup(Task):
         entries: dict[bytes, IndexEntry],
         owners: Sequence[str],
         listings: Sequence[dict[bytes, int]],
-    ) -> list[Shown]:
+    ) -> list[HandedOverRecord]:
         """Send records to owners that lack them, and return the keys that all owners now have.
 
         `listings` has each owner's fingerprints.
         """
-        confirmed_keys: list[Shown] = []
+        confirmed_keys: list[HandedOverRecord] = []
         calls = []
         for row, entry in entries.items():
             fingerprint = entry.fingerprint
@@ -368,7 +374,7 @@ class Cleanup(Task):
                 calls.append(self.context.slots.run(self._hand_over, entry, stale_owners))
             else:
                 confirmed_keys.append((entry.bucket_id, entry.key, fingerprint))
-        outcomes = await all_outcomes(calls)
+        outcomes = await gather_outcomes(calls)
         for ok, result in outcomes:
             if ok:
                 confirmed_keys += [] if result is None else [result]
@@ -378,7 +384,9 @@ class Cleanup(Task):
                 log.debug("An unowned record could not be handed over yet: {why}", why=result.value)
         return confirmed_keys
 
-    async def _hand_over(self, entry: IndexEntry, stale_owners: Sequence[str]) -> Shown | None:
+    async def _hand_over(
+        self, entry: IndexEntry, stale_owners: Sequence[str]
+    ) -> HandedOverRecord | None:
         """Send a record to owners that lack it. Return None if one of them still lacks it."""
         records = self.context.records
         view = self.context.view
@@ -389,38 +397,38 @@ class Cleanup(Task):
             return None
         latest = bucket.properties.conflicts == "latest"
         try:
-            record = records.read_owned_and_held(bucket_id, key, whole=False)[0]
+            record = records.read_owned_and_held(bucket_id, key, with_body=False)[0]
         except Corrupt:
             return None
         for owner in stale_owners:
-            if await self._holds(owner, bucket_id, key, record, latest):
+            if await self._has_record(owner, bucket_id, key, record, latest):
                 continue
             if view.layout != self._layout:
                 raise CleanupStopped("The ring is changing.")
-            await records.load([(bucket_id, key)])
+            await records.preload([(bucket_id, key)])
             try:
                 record = records.read_owned_and_held(bucket_id, key)[0]
             except Corrupt:
                 return None
             merge = Merge(bucket_id, key, record, latest)
             await deliver_what_survives(self.context, owner, merge, self)
-            self._sent += sum(version.size for version in record.versions)
-            if not await self._holds(owner, bucket_id, key, record, latest):
+            self._sent_bytes += sum(version.size for version in record.versions)
+            if not await self._has_record(owner, bucket_id, key, record, latest):
                 return None
         # Return the listed fingerprint, so that a record that has changed since is not deleted.
         assert entry.fingerprint is not None
         return bucket_id, key, entry.fingerprint
 
-    async def _holds(
+    async def _has_record(
         self, owner: str, bucket_id: bytes, key: bytes, record: Record, latest: bool
     ) -> bool:
         """Return True if the owner's record equals or supersedes `record`."""
-        reply = await self.context.ask(owner, Inspect(bucket_id, key))
+        reply = await self.context.send(owner, Inspect(bucket_id, key))
         owner_record = reply.owned
         merged = owner_record.merge(record.strip(), latest=latest)
         return owner_record.has_history() and merged.has_same_versions(owner_record)
 
-    async def _drop(self, confirmed_keys: list[Shown]) -> int:
+    async def _drop_records(self, confirmed_keys: list[HandedOverRecord]) -> int:
         """Delete the confirmed records unless they have changed. Return the number deleted."""
         if not confirmed_keys:
             return 0
@@ -438,8 +446,8 @@ class Cleanup(Task):
         self._set_wait_reason(reason)
 
     def _set_wait_reason(self, reason: str) -> None:
-        if reason != self.waits_for:
-            self.waits_for = reason
+        if reason != self.wait_reason:
+            self.wait_reason = reason
             if reason:
                 # Debug level, because the reason changes with each member that comes up.
                 log.debug("The cleanup of unowned records is waiting: {why}", why=reason)

@@ -16,14 +16,14 @@ import attrs
 
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import hosts_of
-from dynamo.kernel.rebalance.partition_pull import NO_ROOM, PartitionPuller
-from dynamo.kernel.replica.read_dependencies import is_given_up, may_be_up
+from dynamo.kernel.rebalance.partition_pull import DISK_FULL_MESSAGE, PartitionPuller
+from dynamo.kernel.replica.read_dependencies import is_abandoned, may_be_up
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.log import make_logger
 
-BEGINNING = "Recovering lost or missed data: comparing {left} partitions with other replicas"
+START_MESSAGE = "Recovering lost or missed data: comparing {left} partitions with other replicas"
 
-PATIENCE_S = 5.0
+LOG_DELAY_S = 5.0
 """Seconds for which recovery must be blocked before the reason is logged."""
 
 REMOVED = "{names}, which is down and being removed (this ends when it is out of the ring)"
@@ -47,13 +47,13 @@ class DiskRecovery(Task):
     node_state: NodeState
 
     idle_s: float
-    _expected: object = None
+    _plan_inputs: object = None
     """The ring version and replication factors for which the pulls were planned."""
 
-    _noted_at: float = 0.0
+    _log_at: float = 0.0
     """When to log why recovery is blocked."""
 
-    _has_the_rest: bool = False
+    _has_only_removed_sources: bool = False
     """True if all remaining sources are down and being removed."""
 
     def __attrs_post_init__(self) -> None:
@@ -68,20 +68,20 @@ class DiskRecovery(Task):
         if not self.node_state.actor or not self._plan_pulls():
             return False
         if puller.state.is_done:
-            await self._end()
+            await self._finish_recovery()
             return False
         has_more = await puller.step()
         self._log_progress()
-        self._set_wait_reason("" if has_more else self._why())
+        self._set_wait_reason("" if has_more else self._check_sources())
         return has_more
 
     def restart(self) -> None:
         """Discard all progress, in preparation for another recovery."""
         self.puller.restart_from_scratch()
-        self._expected = None
+        self._plan_inputs = None
 
     def member_appeared(self, peer: str) -> None:
-        self.puller.appeared(peer)
+        self.puller.member_appeared(peer)
 
     def is_restoring(self) -> bool:
         return not self.node_state.has_all_data
@@ -99,11 +99,11 @@ class DiskRecovery(Task):
         puller = self.puller
         ring = self.puller.context.view.ring
         if not puller.check_counts():
-            self._expected = None
+            self._plan_inputs = None
             return False
         copy_counts = puller.context.copy_counts()
-        if self._expected != (ring.version, copy_counts):
-            self._expected = (ring.version, copy_counts)
+        if self._plan_inputs != (ring.version, copy_counts):
+            self._plan_inputs = (ring.version, copy_counts)
             pairs_of = puller.context.pairs_of
             puller.state.expect(
                 pair
@@ -115,37 +115,37 @@ class DiskRecovery(Task):
         return True
 
     def _log_progress(self) -> None:
-        self.puller.log_progress(BEGINNING, "complete")
+        self.puller.log_progress(START_MESSAGE, "complete")
 
-    def why_failing(self) -> str:
-        return self.why_waiting() if self.is_restoring() else ""
+    def failure_reason(self) -> str:
+        return self.wait_reason() if self.is_restoring() else ""
 
-    def why_waiting(self) -> str:
+    def wait_reason(self) -> str:
         """Return why recovery is blocked, or "" if no more data can be recovered."""
-        return "" if self._has_the_rest else self.puller.state.waits_for
+        return "" if self._has_only_removed_sources else self.puller.state.waits_for
 
-    def _why(self) -> str:
+    def _check_sources(self) -> str:
         """Return a message that lists the remaining sources and the remedy."""
         state = self.puller.state
         view = self.puller.context.view
         by_template: dict[str, set[str]] = {DOWN: set(), REMOVED: set(), RETRYING: set()}
         for pair in itertools.chain.from_iterable(state.incomplete_pairs()):
-            if is_given_up(view, pair[1]):
+            if is_abandoned(view, pair[1]):
                 by_template[REMOVED].add(pair[1])
             elif not may_be_up(view, pair[1]):
                 by_template[DOWN].add(pair[1])
             else:
                 by_template[RETRYING].add(pair[1])
-        self._has_the_rest = not (by_template[DOWN] or by_template[RETRYING])
-        if not self.puller.state.has_room:
-            return NO_ROOM
+        self._has_only_removed_sources = not (by_template[DOWN] or by_template[RETRYING])
+        if not self.puller.state.has_free_space:
+            return DISK_FULL_MESSAGE
         clauses = [
             template.format(names=", ".join(hosts_of(sorted(names))))
             for template, names in by_template.items()
             if names
         ]
         sources = f"This node still has to recover data from {'; and from '.join(clauses)}."
-        return f"{sources} {self.puller.why_blocked()}".strip()
+        return f"{sources} {self.puller.blocked_reason()}".strip()
 
     def _set_wait_reason(self, reason: str) -> None:
         """Record why recovery is blocked, and log the reason if it persists."""
@@ -153,12 +153,12 @@ class DiskRecovery(Task):
         now = self.puller.clock.seconds()
         if reason != state.waits_for:
             state.waits_for = reason
-            self._noted_at = now + PATIENCE_S
-        if reason and now >= self._noted_at:
-            self._noted_at = float("inf")
+            self._log_at = now + LOG_DELAY_S
+        if reason and now >= self._log_at:
+            self._log_at = float("inf")
             log.info("{why}", why=reason)
 
-    async def _end(self) -> None:
+    async def _finish_recovery(self) -> None:
         """Persist that recovery is complete."""
         state = self.puller.state
         progress = state.progress(self.puller.clock.seconds())

@@ -24,14 +24,14 @@ from dynamo.kernel.rebalance.bulk_verification import BulkVerifier
 from dynamo.kernel.rebalance.handover import BLOCKED_ADVICE, confirm_record, describe_file
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.repair.partition_sync import RepairContext
-from dynamo.kernel.replica.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
+from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, confirm_chunks
 from dynamo.kernel.replica.record_verification import RECORDS_MAX
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import record_rows, row_keys, tombstone_index
 from dynamo.kernel.storage.records.record_rows import HELD, TABLES
 from dynamo.kernel.wire.peer_messages import Merge
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
 PAGE_ROW_BYTES = 1024 * 1024
 PAGE_FILE_BYTES = 64 * 1024 * 1024
@@ -53,7 +53,7 @@ class Drain:
     context: RepairContext
     verifier: BulkVerifier
     isolated: IsolatedFiles
-    coming: Ring
+    pending_ring: Ring
     clock: IReactorTime
 
     _cursors: list[tuple[str, bytes, bytes]] = attrs.field(init=False)
@@ -69,15 +69,15 @@ class Drain:
     """The records of the last page that an owner has confirmed."""
 
     _retry_at: float = attrs.field(default=0.0, init=False)
-    _verified: int = attrs.field(default=0, init=False)
+    _records_verified: int = attrs.field(default=0, init=False)
     _chunks_verified: int = attrs.field(default=0, init=False)
     _total: int = attrs.field(init=False)
     """An estimate of the number of records."""
 
     def __attrs_post_init__(self) -> None:
         records = self.context.records
-        self._total = records.totals()[0] + tombstone_index.count(records.engine.view())
-        deleted_buckets = records.buckets.gone
+        self._total = records.totals()[0] + tombstone_index.count_tombstones(records.engine.view())
+        deleted_buckets = records.buckets.purged
         hinted_ids = filter(
             deleted_buckets.includes, row_keys.list_bases(records.engine.view(), HELD)
         )
@@ -88,7 +88,7 @@ class Drain:
             (table, bucket_id, b"") for bucket_id in sorted(bucket_ids) for table in TABLES
         ]
 
-    def why_staying(self) -> str:
+    def stay_reason(self) -> str:
         """Return why this member cannot leave yet, or "" if every record is verified."""
         for record_id, reason in self._blocked.items():
             name = describe_file(self.context, record_id)
@@ -98,13 +98,15 @@ class Drain:
 
     def progress(self) -> tuple[int, int]:
         """Return how many records are verified, and about how many are left."""
-        if not self.why_staying():
-            return self._verified, 0
-        return self._verified, max(self._total - self._verified, len(self._blocked), 1)
+        if not self.stay_reason():
+            return self._records_verified, 0
+        return self._records_verified, max(
+            self._total - self._records_verified, len(self._blocked), 1
+        )
 
     def work_done(self) -> int:
         """Return a number that rises with each verified record or chunk, but not in retries."""
-        return self._verified + self._chunks_verified + self.verifier.chunks_read
+        return self._records_verified + self._chunks_verified + self.verifier.chunks_read
 
     async def step(self) -> bool:
         """Verify or hand over a batch of records. Return True if there may be more to do now."""
@@ -119,9 +121,11 @@ class Drain:
             else:
                 return False
         if batch := list(islice(self._queue, KEYS_AT_ONCE)):
-            await self.context.records.load(batch)
+            await self.context.records.preload(batch)
             slots = self.context.slots
-            await all_results(slots.run(self._attempt_handover, record_id) for record_id in batch)
+            await gather_results(
+                slots.run(self._attempt_handover, record_id) for record_id in batch
+            )
             for _ in batch:
                 self._queue.popleft()
             self._retry_at = self.clock.seconds() + RETRY_S
@@ -138,11 +142,11 @@ class Drain:
         # Nothing is awaited from here on, so an interrupted step skips no record.
         self._cursors[-1:] = [] if next_key is None else [(table, bucket_id, next_key)]
         self._confirmed = confirmed_ids
-        is_deleted = bucket_id in records.buckets.gone or bucket_id in records.buckets.retained
+        is_deleted = bucket_id in records.buckets.purged or bucket_id in records.buckets.retained
         self._queue.extend(
             record_id for record_id in page if is_deleted or record_id not in confirmed_ids
         )
-        self._verified += len(page) - len(self._queue)
+        self._records_verified += len(page) - len(self._queue)
 
     async def _confirm_in_bulk(
         self, bucket_id: bytes, page: Mapping[RecordId, Record]
@@ -152,7 +156,7 @@ class Drain:
             return set()
         by_owner: dict[str, dict[RecordId, Record]] = {}
         for record_id, record in page.items():
-            owner = next(self._takers(record_id), None)
+            owner = next(self._live_owners(record_id), None)
             if owner is not None and record.has_history():
                 by_owner.setdefault(owner, {})[record_id] = record
         latest = bucket.properties.conflicts == "latest"
@@ -160,29 +164,29 @@ class Drain:
             self.verifier.confirm(*owner_records, latest=latest)
             for owner_records in by_owner.items()
         )
-        return set().union(*await all_results(requests))
+        return set().union(*await gather_results(requests))
 
     async def _attempt_handover(self, record_id: RecordId) -> None:
-        is_deleted = record_id[0] in self.context.records.buckets.gone
+        is_deleted = record_id[0] in self.context.records.buckets.purged
         try:
             if is_deleted or record_id[0] in self.context.records.buckets.retained:
                 await self._save_isolated(record_id)
             if not is_deleted and record_id not in self._confirmed:
-                await self._find_taker(record_id)
+                await self._offer_to_owners(record_id)
         except DynamoError as error:
             self._blocked[record_id] = str(error)
         else:
             self._blocked.pop(record_id, None)
-            self._verified += 1
+            self._records_verified += 1
 
     async def _save_isolated(self, record_id: RecordId) -> None:
         records = self.context.records
-        with records.in_flight.work():
+        with records.in_flight.track():
             has_hint = bool(records.hints.targets_of(records.engine.view(), *record_id))
-            record = self._read(record_id)
+            record = self._read_record(record_id)
             await self.isolated.save(*record_id, record, self.verifier, missed=has_hint)
 
-    def _read(self, record_id: RecordId) -> Record:
+    def _read_record(self, record_id: RecordId) -> Record:
         try:
             return self.context.records.read(*record_id)
         except Corrupt:
@@ -190,16 +194,16 @@ class Drain:
 
     def _owners(self, record_id: RecordId) -> tuple[str, ...]:
         copies = self.context.records.merkle_index.copies_of(record_id[0])
-        return self.coming.owners(self.coming.partition(*record_id), copies)
+        return self.pending_ring.owners(self.pending_ring.partition(*record_id), copies)
 
-    def _takers(self, record_id: RecordId) -> Iterator[str]:
+    def _live_owners(self, record_id: RecordId) -> Iterator[str]:
         """Iterate over the pending owners that are up, in the order in which they are asked."""
         return filter(self.context.view.is_healthy, reversed(self._owners(record_id)))
 
-    async def _find_taker(self, record_id: RecordId) -> None:
+    async def _offer_to_owners(self, record_id: RecordId) -> None:
         """Hand a record to the first pending owner that accepts it, or raise `NotReady`."""
         reason = f"{', '.join(hosts_of(self._owners(record_id)))} must be up"
-        for owner in self._takers(record_id):
+        for owner in self._live_owners(record_id):
             try:
                 await self._hand_over(record_id, owner)
             except DynamoError as error:
@@ -211,17 +215,17 @@ class Drain:
     async def _hand_over(self, record_id: RecordId, owner: str) -> None:
         view = self.context.view
         records = self.context.records
-        with records.in_flight.work():
-            record = self._read(record_id)
+        with records.in_flight.track():
+            record = self._read_record(record_id)
             bucket = records.buckets.by_id.get(record_id[0])
             if bucket is None or not record.has_history():
                 return
             merge = Merge(*record_id, record, bucket.properties.conflicts == "latest")
             await confirm_record(self.context, owner, merge, self.verifier)
         digests = sorted(record.chunk_digests())
-        for start in range(0, len(digests), VERIFIED_AT_ONCE):
+        for start in range(0, len(digests), VERIFY_BATCH):
             await self.verifier.throttle()
-            batch = digests[start : start + VERIFIED_AT_ONCE]
+            batch = digests[start : start + VERIFY_BATCH]
             await confirm_chunks(view, view.replica(owner), record_id, batch, is_leaving=True)
             self._chunks_verified += record_id not in self._blocked
 
@@ -235,10 +239,10 @@ def _read_page(
     """
     page: dict[RecordId, Record] = {}
     row_bytes = file_bytes = 0
-    for key, data in row_keys.walk(view, table, bucket_id, start):
+    for key, data in row_keys.walk_keys(view, table, bucket_id, start):
         if len(page) >= RECORDS_MAX or row_bytes >= PAGE_ROW_BYTES or file_bytes >= PAGE_FILE_BYTES:
             return page, key
-        row = record_rows.decode(table, row_keys.row(bucket_id, key), data)
+        row = record_rows.decode_stored(table, row_keys.row_key(bucket_id, key), data)
         page[bucket_id, key] = EMPTY if row.is_corrupt else row.record
         row_bytes += len(data)
         file_bytes += sum(version.size for version in row.record.versions if not version.coded)

@@ -43,7 +43,7 @@ async def confirm_record(context: RepairContext, owner: str, merge: Merge, pace:
 
 async def _has_record(context: RepairContext, owner: str, merge: Merge) -> bool:
     read = Read(merge.bucket_id, merge.key, True, is_background=True)
-    reply = await context.ask(owner, read)
+    reply = await context.send(owner, read)
     return reply.record.covers(merge.record, latest=merge.latest)
 
 

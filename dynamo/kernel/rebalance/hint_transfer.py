@@ -24,7 +24,7 @@ from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.row_codec import Hint
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
-from dynamo.runtime.outcomes import all_outcomes
+from dynamo.runtime.outcomes import gather_outcomes
 
 RETRY_S = 5.0
 """Seconds until a pass that failed begins again."""
@@ -39,13 +39,13 @@ class HintTransfer:
     pace: Pace | None = None
     """Set by the task that runs this worker."""
 
-    passed: int = 0
+    hints_sent: int = 0
     """Hints whose records were sent."""
 
     work_done: int = 0
-    """Like `passed`, but without the passes that follow a failed one."""
+    """Like `hints_sent`, but without the passes that follow a failed one."""
 
-    _completed: set[str] = attrs.field(factory=set)
+    _completed_members: set[str] = attrs.field(factory=set)
     """Members that have received the records of all hints."""
 
     _recipients: frozenset[str] = frozenset()
@@ -55,14 +55,14 @@ class HintTransfer:
     _row: bytes = b""
     """The cursor of the pass: the last hint row of `_target`."""
 
-    _failed: str = ""
+    _last_error: str = ""
     """The last error of the current pass."""
 
     _not_before: float = 0.0
 
     def restart(self) -> None:
         """Discard all progress, so that every member gets all hinted records again."""
-        self._completed.clear()
+        self._completed_members.clear()
         self._not_before = 0.0
         self._rewind()
 
@@ -76,28 +76,28 @@ class HintTransfer:
             return False
         if not self._recipients:
             self._recipients = frozenset(
-                n for n in self._lacking(pending_ring) if self._is_healthy(n)
+                n for n in self._pending_recipients(pending_ring) if self._is_healthy(n)
             )
-            self._failed = ""
+            self._last_error = ""
             if not self._recipients:
                 return False
-        batch = self._next()
+        batch = self._next_batch()
         if batch:
-            with self.context.records.in_flight.work():
-                await self._pass_batch(pending_ring, batch)
+            with self.context.records.in_flight.track():
+                await self._send_batch(pending_ring, batch)
             return True
-        if self._failed:
+        if self._last_error:
             self._not_before = self.clock.seconds() + RETRY_S
         else:
-            self._completed |= self._recipients
+            self._completed_members |= self._recipients
         self._rewind()
-        return not self._failed and bool(self._lacking(pending_ring))
+        return not self._last_error and bool(self._pending_recipients(pending_ring))
 
-    def why(self, pending_ring: Ring) -> str:
+    def wait_reason(self, pending_ring: Ring) -> str:
         """Return why the hint transfer is incomplete, or ""."""
-        if self._failed:
-            return f"Hinted writes could not be sent to their future owners: {self._failed}"
-        hosts = ", ".join(hosts_of(self._lacking(pending_ring)))
+        if self._last_error:
+            return f"Hinted writes could not be sent to their future owners: {self._last_error}"
+        hosts = ", ".join(hosts_of(self._pending_recipients(pending_ring)))
         return f"Hinted writes must still be sent to {hosts}." if hosts else ""
 
     def _rewind(self) -> None:
@@ -105,16 +105,16 @@ class HintTransfer:
         self._target = ""
         self._row = b""
 
-    def _lacking(self, pending_ring: Ring) -> list[str]:
+    def _pending_recipients(self, pending_ring: Ring) -> list[str]:
         """Return the pending ring's members that may be up and still need hinted records."""
         view = self.context.view
-        names = [m.name for m in pending_ring.members if m.name not in self._completed]
-        return [n for n in names if self._is_healthy(n) or view.is_doubtful(n)]
+        names = [m.name for m in pending_ring.members if m.name not in self._completed_members]
+        return [n for n in names if self._is_healthy(n) or view.is_suspected(n)]
 
     def _is_healthy(self, name: str) -> bool:
         return name == self.context.view.name or self.context.view.is_healthy(name)
 
-    def _next(self) -> list[tuple[bytes, Hint]]:
+    def _next_batch(self) -> list[tuple[bytes, Hint]]:
         """Return the next hints of the pass with their rows, or nothing at its end."""
         records = self.context.records
         view = records.engine.view()
@@ -123,17 +123,17 @@ class HintTransfer:
                 self._target = target
                 self._row = b""
             if target == self._target:
-                batch = records.hints.batch(view, target, self._row, BATCH)
+                batch = records.hints.read_batch(view, target, self._row, BATCH)
                 if batch:
                     return batch
         return []
 
-    async def _pass_batch(self, pending_ring: Ring, batch: list[tuple[bytes, Hint]]) -> None:
+    async def _send_batch(self, pending_ring: Ring, batch: list[tuple[bytes, Hint]]) -> None:
         records = self.context.records
         calls = []
         hints = []
         size = 0
-        await records.load([(h.bucket_id, h.key) for _, h in batch], bytes_max=BATCH_BYTES)
+        await records.preload([(h.bucket_id, h.key) for _, h in batch], bytes_max=BATCH_BYTES)
         for row, hint in batch:
             self._row = row
             bucket = self.context.records.buckets.by_id.get(hint.bucket_id)
@@ -149,16 +149,16 @@ class HintTransfer:
                 continue
             latest = bucket.properties.conflicts == "latest"
             merge = peer_messages.Merge(hint.bucket_id, hint.key, record, latest)
-            calls.append(Deferred.fromCoroutine(self._send(pending_ring, merge)))
+            calls.append(Deferred.fromCoroutine(self._send_record(pending_ring, merge)))
             hints.append(hint)
             size += sum(version.size for version in record.versions)
             if size > BATCH_BYTES:
                 break
-        outcomes = await all_outcomes(calls)
+        outcomes = await gather_outcomes(calls)
         keeps_hints = pending_ring.has_member(self.context.view.name)
         for (ok, result), hint in zip(outcomes, hints, strict=True):
             if ok:
-                self.passed += 1
+                self.hints_sent += 1
                 self.work_done += not self._not_before
             elif keeps_hints and result.check(MissingChunks, PeerRefused):
                 key = repr(hint.key[:80])
@@ -167,11 +167,11 @@ class HintTransfer:
                 )
             else:
                 name = describe_file(self.context, (hint.bucket_id, hint.key))
-                self._failed = f"{result.value} (file {name})"
+                self._last_error = f"{result.value} (file {name})"
                 if not result.check(DynamoError):
                     log.failure("A hint could not be sent to the future owners", failure=result)
 
-    async def _send(self, pending_ring: Ring, merge: peer_messages.Merge) -> None:
+    async def _send_record(self, pending_ring: Ring, merge: peer_messages.Merge) -> None:
         """Send a record to its pending owners among the recipients of this pass."""
         view = self.context.view
         merkle_index = self.context.records.merkle_index
@@ -188,6 +188,6 @@ class HintTransfer:
                 await deliver_record(view, view.replica(name), merge, self.pace)
         # A leaving node's hints are lost, so at least one pending owner must have received the
         # record.
-        if is_leaving and self._recipients.union(self._completed).isdisjoint(owners):
+        if is_leaving and self._recipients.union(self._completed_members).isdisjoint(owners):
             hosts = ", ".join(hosts_of(owners))
             raise NotReady(f"{hosts} must be up, to take over hints stored here.")

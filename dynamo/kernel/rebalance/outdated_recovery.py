@@ -18,7 +18,11 @@ from dynamo.kernel.membership.admission import OUTDATED
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.model.actors import random_epoch
 from dynamo.kernel.rebalance.record_review import RecordReview, RecordVerdict
-from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, SET_ASIDE_RECORDS, Decisions
+from dynamo.kernel.storage.directory.decisions import (
+    KEEP_RECORDS,
+    SET_ASIDE_RECORDS,
+    DecisionMarkers,
+)
 from dynamo.log import make_logger
 from dynamo.runtime.repeater import Repeater
 from dynamo.text.phrases import format_count, format_names
@@ -27,7 +31,7 @@ POLL_S = 1.0
 REVIEW_INTERVAL_MAX_S = 600.0
 """The longest wait between two reviews, while no member comes or goes."""
 
-WAITING = (
+WAITING_MESSAGE = (
     "No other owner that is up can confirm {count} (buckets: {buckets}), so {name} waits. Start "
     "any node that is down. Otherwise decide on its machine: `touch {keep}` serves those files, "
     "even if some were deleted, and `touch {aside}` sets them aside, so that you can export them."
@@ -43,7 +47,7 @@ class OutdatedRecovery:
     """Reviews this node's records whenever it turns out to be outdated."""
 
     _view: Membership
-    _decisions: Decisions
+    _decisions: DecisionMarkers
     _rng: Random
     _timer: Repeater = attrs.field(init=False)
     _review: RecordReview | None = None
@@ -67,9 +71,11 @@ class OutdatedRecovery:
 
     async def _step(self) -> float | None:
         view = self._view
-        if not view.admission.is_outdated or view.readiness.trouble:
+        if not view.admission.is_outdated or view.readiness.stop_reason:
             return None
-        if not view.gossip.swim.joined or not view.peers.all_running(lambda peer: peer.asked):
+        if not view.gossip.swim.joined or not view.peers.all_running(
+            lambda peer: peer.handshake_attempted
+        ):
             return POLL_S
         if view.layout.version < view.admission.purge_layout:
             return POLL_S  # That layout may have evicted this node.
@@ -144,7 +150,7 @@ class OutdatedRecovery:
 
     async def _finish(self, review: RecordReview, generation: int) -> None:
         identity = self._view.identity
-        await identity.layout_store.forget()
+        await identity.layout_store.mark_vote_lost()
         await identity.node_state.start_actor_epoch(random_epoch(self._rng), refill=True)
         await self._decisions.clear(*_DECISIONS)
         self._conditions = None
@@ -167,7 +173,7 @@ class OutdatedRecovery:
     def _report_waiting(self, count: int, review: RecordReview) -> None:
         directory: Path = self._view.identity.config.node.data_dir
         self._report(
-            WAITING.format(
+            WAITING_MESSAGE.format(
                 count=format_count(count, "file"),
                 buckets=format_names(review.unverified_buckets),
                 name=self._view.name,

@@ -23,7 +23,7 @@ from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.rebalance.bulk_verification import BulkVerifier
 from dynamo.kernel.rebalance.drain import Drain
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
-from dynamo.kernel.rebalance.partition_pull import NO_ROOM, PartitionPuller
+from dynamo.kernel.rebalance.partition_pull import DISK_FULL_MESSAGE, PartitionPuller
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.ring.layout.data_requirements import (
@@ -39,28 +39,28 @@ from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.peer_messages import PullAgain, PullAgainReply
 from dynamo.log import make_logger
 
-NOTHING = PullRequirements((), {})
+NO_PULLS = PullRequirements((), {})
 
-PATIENCE_S = 5.0
+LOG_DELAY_S = 5.0
 """Seconds for which the transfer must be blocked before the reason is logged."""
 
 NEVER = float("inf")
 
-BEGINNING = "The ring is changing. Copying {left} partitions from other members"
+START_MESSAGE = "The ring is changing. Copying {left} partitions from other members"
 
 OWNERS_COPYING = "The new owners must copy and verify the data of the leaving member."
 
 log = make_logger()
 
 
-class KeptData(Protocol):
+class DrainedData(Protocol):
     """Extension point for data besides records, such as fragments, that a leaving member must hand
     over."""
 
     done: int
     """The number of items that are finished."""
 
-    def why_staying(self) -> str:
+    def stay_reason(self) -> str:
         """Return why this node cannot leave yet, or ""."""
 
 
@@ -78,7 +78,7 @@ class OwnershipTransfer(Task):
 
     read_dependencies: ReadDependencies
     isolated: IsolatedFiles
-    kept_data: list[KeptData] = attrs.field(factory=list)
+    drained_data: list[DrainedData] = attrs.field(factory=list)
 
     _layout: Layout = NONE
     """The layout that this node prepares for."""
@@ -86,33 +86,33 @@ class OwnershipTransfer(Task):
     _drain: Drain | None = None
     """Set on a leaving node once the pending owners have pulled their partitions."""
 
-    _needs: PullRequirements = NOTHING
-    _expected: object = None
-    """The inputs from which `_needs` was computed, or None to force recomputation."""
+    _requirements: PullRequirements = NO_PULLS
+    _plan_inputs: object = None
+    """The inputs from which `_requirements` was computed, or None to force recomputation."""
 
-    _taken: int = -1
-    """The number of completed pulls when `_needs` was computed."""
+    _pulls_at_plan: int = -1
+    """The number of completed pulls when `_requirements` was computed."""
 
-    _done: int = 0
+    _ready_version: int = 0
     """The version of the last layout that this node was ready for."""
 
     _has_reported: bool = False
     """True if this node has reported ready during the current pending phase."""
 
-    _owes_pull: bool = False
+    _has_promised_pull: bool = False
     """True if this node has agreed to pull its new partitions once more before it reports ready
     (`promise_pull`)."""
 
     _has_stale_member: bool = False
     """True if a member has come up with an older layout."""
 
-    _late: str = ""
+    _lagging_member: str = ""
     """A member that is up and does not use the layout yet."""
 
-    _seen: object = None
+    _idle_inputs: object = None
     """The inputs of the last idle step. Steps are skipped until they change."""
 
-    _why: str = ""
+    _wait_reason: str = ""
     _log_at: float = NEVER
     """When to log why the transfer is blocked."""
 
@@ -126,18 +126,22 @@ class OwnershipTransfer(Task):
         pending_ring = view.second_ring
         if layout.stage != "coming" or pending_ring is None:
             if self._layout is not NONE:
-                self._begin(NONE)
+                self._restart_transfer(NONE)
             self._has_reported = False
             self._set_wait_reason("")
             return False
         if layout != self._layout:
-            self._begin(layout)
+            self._restart_transfer(layout)
         # Every member's progress report wakes this task, usually without a relevant change.
         inputs = (layout.version, view.revision, self.puller.context.copy_counts())
-        if self._done == layout.version and self._seen == inputs and not self._has_stale_member:
+        if (
+            self._ready_version == layout.version
+            and self._idle_inputs == inputs
+            and not self._has_stale_member
+        ):
             return False
-        self._seen = None
-        was_lagging = bool(self._late)
+        self._idle_inputs = None
+        was_lagging = bool(self._lagging_member)
         reason = self._restart_if_too_early()
         if not reason:
             if was_lagging:
@@ -146,14 +150,14 @@ class OwnershipTransfer(Task):
                 return True
             if view.layout != layout:
                 return True
-            reason = self._restart_if_too_early() or self._why_incomplete(pending_ring)
-        if not reason and self._done != layout.version:
-            if self._owes_pull:
-                self._begin(layout)
+            reason = self._restart_if_too_early() or self._incomplete_reason(pending_ring)
+        if not reason and self._ready_version != layout.version:
+            if self._has_promised_pull:
+                self._restart_transfer(layout)
                 return True
-            self._end()
-        self._set_wait_reason(reason if self._done != layout.version else "")
-        self._seen = inputs if not reason else None
+            self._report_ready()
+        self._set_wait_reason(reason if self._ready_version != layout.version else "")
+        self._idle_inputs = inputs if not reason else None
         return False
 
     def promise_pull(self, op: PullAgain) -> PullAgainReply:
@@ -161,22 +165,22 @@ class OwnershipTransfer(Task):
         layout = self.puller.context.view.layout
         is_pending = (layout.version, layout.stage) == (op.layout, "coming")
         is_promised = is_pending and not self._has_reported
-        self._owes_pull |= is_promised
+        self._has_promised_pull |= is_promised
         return PullAgainReply(is_promised)
 
     def member_appeared(self, name: str) -> None:
-        self.puller.appeared(name)
+        self.puller.member_appeared(name)
         self.hint_transfer.member_appeared()
-        if self._layout.knows(name) and self.layouts.acked_layout(name) < self._layout.version:
+        if self._layout.has_member(name) and self.layouts.acked_layout(name) < self._layout.version:
             self._has_stale_member = True
 
-    def why_waiting(self) -> str:
+    def wait_reason(self) -> str:
         """Return why the transfer is blocked, or ""."""
-        return self._why
+        return self._wait_reason
 
     def is_restoring(self) -> bool:
         """Return True while the change of the ring waits for this node."""
-        return self._layout is not NONE and self._done != self._layout.version
+        return self._layout is not NONE and self._ready_version != self._layout.version
 
     def granted_share(self) -> float:
         return self.puller.granted_share()
@@ -187,11 +191,15 @@ class OwnershipTransfer(Task):
         if self._drain is not None:
             return self._drain.progress()
         state = self.puller.state
-        return (state.complete_partitions, state.partitions_left) if self._needs.pairs else (0, 0)
+        return (
+            (state.complete_partitions, state.partitions_left)
+            if self._requirements.pairs
+            else (0, 0)
+        )
 
     def copy_progress(self, now: float) -> Progress | None:
         """Return the transfer's progress, or None if this node gains no partition."""
-        return self.puller.state.progress(now) if self._needs.pairs else None
+        return self.puller.state.progress(now) if self._requirements.pairs else None
 
     def drain_progress(self) -> DrainProgress | None:
         """Return the progress of the drain, or None if it has not begun."""
@@ -203,20 +211,20 @@ class OwnershipTransfer(Task):
         """Return `TransferReport.work_done`."""
         counts = [self.puller.work_done, self.puller.state.version, self.hint_transfer.work_done]
         if self._is_leaving():
-            counts += [source.done for source in self.kept_data]
+            counts += [source.done for source in self.drained_data]
         return sum(counts) + (0 if self._drain is None else self._drain.work_done())
 
     def transfers(self, now: float) -> list[Moving]:
-        """Return the partitions that are being copied, `MOVING_MAX` at most."""
-        return self.puller.partitions_moving(now) if self._needs.pairs else []
+        """Return the partitions that are being copied, `TRANSFERS_MAX` at most."""
+        return self.puller.partitions_moving(now) if self._requirements.pairs else []
 
-    def _begin(self, layout: Layout) -> None:
+    def _restart_transfer(self, layout: Layout) -> None:
         self._layout = layout
         self._has_stale_member = False
-        self._needs = NOTHING
-        self._expected = None
+        self._requirements = NO_PULLS
+        self._plan_inputs = None
         self._drain = None
-        self._owes_pull = False
+        self._has_promised_pull = False
         self.puller.restart_log()
         self.hint_transfer.restart()
         self.puller.restart_from_scratch()
@@ -225,24 +233,26 @@ class OwnershipTransfer(Task):
         """Restart the transfer if a live member has used an older layout, whose writes may have
         missed the pending owners. Return the reason to wait, or ""."""
         # One lagging member suffices, so check the previous one first.
-        if not (self._late and self._is_late(self._late)):
+        if not (self._lagging_member and self._is_lagging(self._lagging_member)):
             names = self._layout.names()
-            self._late = next((name for name in names if self._is_late(name)), "")
-        if self._late or self._has_stale_member:
-            self._begin(self._layout)
-        if not self._late:
+            self._lagging_member = next((name for name in names if self._is_lagging(name)), "")
+        if self._lagging_member or self._has_stale_member:
+            self._restart_transfer(self._layout)
+        if not self._lagging_member:
             return ""
         version = self._layout.version
-        return f"Waiting until {host_of(self._late)} uses version {version} of the layout."
+        return (
+            f"Waiting until {host_of(self._lagging_member)} uses version {version} of the layout."
+        )
 
-    def _is_late(self, name: str) -> bool:
+    def _is_lagging(self, name: str) -> bool:
         is_behind = self.layouts.acked_layout(name) < self._layout.version
         return is_behind and self.layouts.is_awaited(name)
 
-    def _is_there(self, name: str) -> bool:
+    def _is_up(self, name: str) -> bool:
         """Return True unless the member is down or unreachable. A suspect counts as up."""
         view = self.puller.context.view
-        return name == view.name or view.is_healthy(name) or view.is_doubtful(name)
+        return name == view.name or view.is_healthy(name) or view.is_suspected(name)
 
     async def _transfer_batch(self, pending_ring: Ring) -> bool:
         """Copy some partitions or a few hints. Return True if there is more to do now."""
@@ -254,46 +264,46 @@ class OwnershipTransfer(Task):
             if await self.puller.step():
                 self._log_progress()
                 return True
-            if self._needs.waiting and self._taken != state.version:
+            if self._requirements.waiting and self._pulls_at_plan != state.version:
                 # An owner that is down may have been pulled from before, so replan.
-                self._expected = None
+                self._plan_inputs = None
                 return True
-        return await self.hint_transfer.step(pending_ring) or await self._drain_some(pending_ring)
+        return await self.hint_transfer.step(pending_ring) or await self._drain_batch(pending_ring)
 
     def _is_leaving(self) -> bool:
-        return self._layout.leaves_by_itself(self.puller.context.view.name)
+        return self._layout.is_decommissioning(self.puller.context.view.name)
 
-    def _still_copying(self, pending_ring: Ring) -> list[str]:
+    def _copying_owners(self, pending_ring: Ring) -> list[str]:
         """Return the live pending owners that have not finished pulling."""
         layouts = self.layouts
         version = self._layout.version
         names = (member.name for member in pending_ring.members)
         return [n for n in names if layouts.synced_layout(n) < version and layouts.is_awaited(n)]
 
-    async def _drain_some(self, pending_ring: Ring) -> bool:
+    async def _drain_batch(self, pending_ring: Ring) -> bool:
         """Run a drain step if this node is leaving. Return True if there is more to do now."""
         if self._drain is None:
-            if not self._is_leaving() or self._still_copying(pending_ring):
+            if not self._is_leaving() or self._copying_owners(pending_ring):
                 return False
             verifier = BulkVerifier(self.puller, self._layout)
             self._drain = Drain(
                 self.puller.context, verifier, self.isolated, pending_ring, self.puller.clock
             )
         has_more = await self._drain.step()
-        if has_more and self._done != self._layout.version:
-            self._set_wait_reason(self._drain.why_staying())
+        if has_more and self._ready_version != self._layout.version:
+            self._set_wait_reason(self._drain.stay_reason())
         return has_more
 
-    def _why_undrained(self) -> str:
+    def _undrained_reason(self) -> str:
         if self._drain is not None:
-            return self._drain.why_staying()
+            return self._drain.stay_reason()
         return OWNERS_COPYING if self._is_leaving() else ""
 
     def _check_counts(self) -> bool:
         """Return True if the Merkle trees are ready. Otherwise invalidate the planned pulls."""
         if self.puller.context.records.merkle_index.is_complete and self.puller.check_counts():
             return True
-        self._expected = None
+        self._plan_inputs = None
         return False
 
     def _plan_pulls(self, pending_ring: Ring) -> None:
@@ -301,92 +311,93 @@ class OwnershipTransfer(Task):
         state = self.puller.state
         view = self.puller.context.view
         copy_counts = self.puller.context.copy_counts()
-        live_members = tuple([m.name for m in view.ring.members if self._is_there(m.name)])
+        live_members = tuple([m.name for m in view.ring.members if self._is_up(m.name)])
         inputs = (copy_counts, live_members, len(self.puller.needs_all_owners))
-        if self._expected == inputs:
+        if self._plan_inputs == inputs:
             return
-        self._expected = inputs
-        self._taken = state.version
+        self._plan_inputs = inputs
+        self._pulls_at_plan = state.version
         shrinking_partitions = shrunk_partitions(view.ring, pending_ring, copy_counts)
-        self._needs = pull_requirements(
+        self._requirements = pull_requirements(
             view.ring,
             pending_ring,
             view.name,
             copy_counts,
             removed=view.layout.removed,
-            there=lambda name: name in live_members,
-            taken=state.is_complete,
+            is_up=lambda name: name in live_members,
+            is_pulled=state.is_complete,
             needs_all_owners=shrinking_partitions.union(self.puller.needs_all_owners),
         )
-        state.expect(self._needs.pairs)
+        state.expect(self._requirements.pairs)
         state.sample(self.puller.clock.seconds())
         self._log_progress()
 
-    def _why_incomplete(self, pending_ring: Ring) -> str:
+    def _incomplete_reason(self, pending_ring: Ring) -> str:
         """Return what an idle transfer is waiting for, or "" if it is complete."""
         state = self.puller.state
-        blocked_partitions = self._needs.waiting
-        if self._expected is None:
+        blocked_partitions = self._requirements.waiting
+        if self._plan_inputs is None:
             return "This node is building its Merkle trees. No action is needed."
         if not state.is_done:
             if blocked_partitions:
                 names = sorted({name for owners in blocked_partitions.values() for name in owners})
                 return (
-                    f"{len(blocked_partitions)} partitions wait for {_listed(names)}, "
+                    f"{len(blocked_partitions)} partitions wait for {_format_hosts(names)}, "
                     "because too few of their owners are up. Start them, or remove those that are "
                     "permanently lost."
                 )
             unready_members = self.puller.members_not_ready()
             if unready_members:
                 return (
-                    f"{_listed(unready_members)} must first build its Merkle trees, "
+                    f"{_format_hosts(unready_members)} must first build its Merkle trees, "
                     "recover lost data, or re-replicate a bucket. The transfer then continues."
                 )
-            if not self.puller.state.has_room:
-                return NO_ROOM
-            if blocker := self.puller.why_blocked():
+            if not self.puller.state.has_free_space:
+                return DISK_FULL_MESSAGE
+            if blocker := self.puller.blocked_reason():
                 return blocker
             peers = sorted({pair[1] for pairs in state.incomplete_pairs() for pair in pairs})
-            return f"Not all data of {_listed(peers)} is copied yet. Retrying shortly."
+            return f"Not all data of {_format_hosts(peers)} is copied yet. Retrying shortly."
         leavers = self.read_dependencies.missing_from_leavers()
         if leavers:
             return (
-                f"This node must first copy the data of {_listed(leavers)}, which is leaving. "
-                "If that node is down, start it, or remove it if it is permanently lost."
+                f"This node must first copy the data of {_format_hosts(leavers)}, which is "
+                "leaving. If that node is down, start it, or remove it if it is permanently "
+                "lost."
             )
         if not pending_ring.has_member(self.puller.context.view.name):
-            for reason in filter(None, (source.why_staying() for source in self.kept_data)):
+            for reason in filter(None, (source.stay_reason() for source in self.drained_data)):
                 return reason
-        return self.hint_transfer.why(pending_ring) or self._why_undrained()
+        return self.hint_transfer.wait_reason(pending_ring) or self._undrained_reason()
 
     def _log_progress(self) -> None:
-        self.puller.log_progress(BEGINNING, "copied")
+        self.puller.log_progress(START_MESSAGE, "copied")
 
-    def _end(self) -> None:
-        self._done = self._layout.version
+    def _report_ready(self) -> None:
+        self._ready_version = self._layout.version
         self._has_reported = True
         progress = self.puller.state.progress(self.puller.clock.seconds())
-        emit = log.info if self.puller.is_worth_logging() else log.debug
+        emit = log.info if self.puller.check_worth_logging() else log.debug
         emit(
             "This node is ready for the new ring. It copied {done} partitions ({size} bytes), and "
             "sent {passed} hinted writes to their future owners",
             done=progress.partitions_done,
             size=progress.bytes,
-            passed=self.hint_transfer.passed,
+            passed=self.hint_transfer.hints_sent,
         )
-        self.layouts.report_synced(self._done)
+        self.layouts.report_synced(self._ready_version)
 
     def _set_wait_reason(self, reason: str) -> None:
         """Record why the transfer is blocked, and log the reason if it persists."""
         now = self.puller.clock.seconds()
-        if reason != self._why:
-            self._why = reason
-            self._log_at = now + PATIENCE_S
+        if reason != self._wait_reason:
+            self._wait_reason = reason
+            self._log_at = now + LOG_DELAY_S
         if reason and now >= self._log_at:
             self._log_at = NEVER
             log.info("The ring change is waiting: {why}", why=reason)
 
 
-def _listed(members: Iterable[str]) -> str:
+def _format_hosts(members: Iterable[str]) -> str:
     """Return the members' host names, separated by commas."""
     return ", ".join(hosts_of(members))

@@ -28,9 +28,9 @@ from dynamo.kernel.background.moved_state import StateSources
 from dynamo.kernel.rebalance.handover import BLOCKED_ADVICE
 from dynamo.kernel.rebalance.pull_pass import PartitionPull
 from dynamo.kernel.repair.partition_sync import RepairContext
-from dynamo.kernel.replica.chunk_verification import read_each
+from dynamo.kernel.replica.chunk_verification import find_unreadable
 from dynamo.kernel.replica.transfer import Pace, fetch_chunk, other_members
-from dynamo.kernel.ring.layout.data_requirements import MOVING_MAX, Moving
+from dynamo.kernel.ring.layout.data_requirements import TRANSFERS_MAX, Moving
 from dynamo.kernel.ring.recovery import Pair, RecoveryProgress
 from dynamo.kernel.wire.peer_messages import Pull, TreeRoots
 from dynamo.log import make_logger
@@ -42,8 +42,8 @@ ROUND_MIN = 8
 ROUND_MAX = 64
 """Partitions compared per round. Early rounds are small, to yield a time estimate quickly."""
 
-AT_ONCE = 8
-AT_ONCE_MAX = 64
+PULLS_AT_ONCE = 8
+PULLS_AT_ONCE_MAX = 64
 """The maximum number of concurrent partition pulls, which share requests and commits."""
 
 STEP_KEYS = 256
@@ -72,7 +72,9 @@ GRANT_S = 10.0
 GRANT_RENEWED_S = 1.0
 """The interval for refreshing a source's time budget during chunk transfers."""
 
-NO_ROOM = "The disk of this node is full, so it cannot copy its missing files. Free up space."
+DISK_FULL_MESSAGE = (
+    "The disk of this node is full, so it cannot copy its missing files. Free up space."
+)
 
 log = make_logger()
 
@@ -85,7 +87,7 @@ class PartitionPuller:
     state: RecoveryProgress
     clock: IReactorTime
     sources: StateSources
-    moves: bool = False
+    is_ring_change: bool = False
     """True for a ring change, in which recovering members are no valid sources. False for disk
     recovery."""
 
@@ -101,25 +103,25 @@ class PartitionPuller:
     _logged_tenths: int = -1
     """The last logged progress in tenths, or -1 if the start has not been logged."""
 
-    _began: tuple[float, int] | None = None
+    _start_sample: tuple[float, int] | None = None
     """The time and the byte counter when the current transfer began."""
 
     _queue: deque[PartitionPull] = attrs.field(factory=deque)
     _retry_at: dict[str | Pair, float] = attrs.field(factory=dict)
     """The earliest retry time, by source or by (partition, source) pair."""
 
-    _chunks: Semaphore = attrs.field(factory=lambda: Semaphore(CHUNKS_AT_ONCE))
+    _chunk_slots: Semaphore = attrs.field(factory=lambda: Semaphore(CHUNKS_AT_ONCE))
     _chunk_bytes: int = 0
     """Chunk bytes fetched in the current step."""
 
     _blockers: dict[Pair, str] = attrs.field(factory=dict)
     """The error that blocks each (partition, source) pair."""
 
-    _unready: set[Pair] = attrs.field(factory=set)
+    _unready_pairs: set[Pair] = attrs.field(factory=set)
     """The (partition, source) pairs whose source has no Merkle root to offer yet."""
 
-    _underway: list[PartitionPull] = attrs.field(factory=list)
-    _at_once: int = AT_ONCE
+    _active_pulls: list[PartitionPull] = attrs.field(factory=list)
+    _concurrency: int = PULLS_AT_ONCE
     _grants: dict[str, tuple[float, float]] = attrs.field(factory=dict)
     """(report time, background time budget) by source."""
 
@@ -128,15 +130,15 @@ class PartitionPuller:
 
         Requires complete Merkle trees and an unfinished `state`.
         """
-        if not self._queue and not await self._compare():
+        if not self._queue and not await self._start_round():
             return False
         keys_before = self.state.keys
         bytes_before = self.state.bytes
         self._chunk_bytes = 0
-        pulls = [self._queue.popleft() for _ in range(min(self._at_once, len(self._queue)))]
-        self._underway = pulls
-        await DeferredList([Deferred.fromCoroutine(self._pull(pull)) for pull in pulls])
-        self._underway = []
+        pulls = [self._queue.popleft() for _ in range(min(self._concurrency, len(self._queue)))]
+        self._active_pulls = pulls
+        await DeferredList([Deferred.fromCoroutine(self._pull_batch(pull)) for pull in pulls])
+        self._active_pulls = []
         self.state.sample(self.clock.seconds())
         keys = self.state.keys - keys_before
         size = self.state.bytes - bytes_before - self._chunk_bytes
@@ -151,9 +153,9 @@ class PartitionPuller:
         the target.
         """
         if fill_ratio > 1.0:
-            self._at_once = max(1, int(partitions / fill_ratio))
-        elif fill_ratio < 0.5 and partitions == self._at_once:
-            self._at_once = min(AT_ONCE_MAX, 2 * self._at_once)
+            self._concurrency = max(1, int(partitions / fill_ratio))
+        elif fill_ratio < 0.5 and partitions == self._concurrency:
+            self._concurrency = min(PULLS_AT_ONCE_MAX, 2 * self._concurrency)
 
     def limit_share(self, peer: str, share: float) -> None:
         self._grants[peer] = (self.clock.seconds(), share)
@@ -169,7 +171,7 @@ class PartitionPuller:
 
         Otherwise they are rebuilt, and the transfer starts over.
         """
-        if self.context.are_trees_current():
+        if self.context.check_trees_current():
             return True
         self.restart_from_scratch()
         return False
@@ -179,21 +181,21 @@ class PartitionPuller:
         self.state.restart_from_scratch()
         self.sources.restart_from_scratch()
         self._queue.clear()
-        self._underway = []
-        self._unready.clear()
+        self._active_pulls = []
+        self._unready_pairs.clear()
         self.needs_all_owners.clear()
         self._blockers.clear()
 
     def restart_log(self) -> None:
         """Make the next `log_progress` announce a new transfer."""
         self._logged_tenths = -1
-        self._began = None
+        self._start_sample = None
 
-    def is_worth_logging(self) -> bool:
+    def check_worth_logging(self) -> bool:
         """Return True if the current transfer is large or slow enough to be logged."""
-        if self._began is None:
-            self._began = (self.clock.seconds(), self.state.bytes)
-        started_at, start_bytes = self._began
+        if self._start_sample is None:
+            self._start_sample = (self.clock.seconds(), self.state.bytes)
+        started_at, start_bytes = self._start_sample
         copied_bytes = self.state.bytes - start_bytes
         elapsed_s = self.clock.seconds() - started_at
         return copied_bytes >= LOGGED_BYTES or elapsed_s >= LOGGED_S
@@ -204,8 +206,8 @@ class PartitionPuller:
         `start_message` is a format string with `{left}`; `done_label` is the adjective for finished
         partitions.
         """
-        tenths = self.state.tenths()
-        if tenths == self._logged_tenths or self.state.is_done or not self.is_worth_logging():
+        tenths = self.state.completed_tenths()
+        if tenths == self._logged_tenths or self.state.is_done or not self.check_worth_logging():
             return
         is_first_log = self._logged_tenths < 0
         self._logged_tenths = tenths
@@ -223,27 +225,27 @@ class PartitionPuller:
                 rate=format_size(progress.bytes_per_second),
             )
 
-    def appeared(self, peer: str) -> None:
+    def member_appeared(self, peer: str) -> None:
         """Clear the retry delay of a member that has come up."""
         self._retry_at.pop(peer, None)
 
     def members_not_ready(self) -> list[str]:
         """Return the sources that are still building their Merkle trees or recovering."""
-        return sorted({pair[1] for pair in self._unready if not self.state.is_complete(pair)})
+        return sorted({pair[1] for pair in self._unready_pairs if not self.state.is_complete(pair)})
 
-    def why_blocked(self) -> str:
+    def blocked_reason(self) -> str:
         """Name a file that cannot be copied, with the reason and the remedy, or return ""."""
         pairs = (pair for group in self.state.incomplete_pairs() for pair in group)
         blocker = next(filter(None, map(self._blockers.get, pairs)), "")
         return blocker and f"{blocker} {BLOCKED_ADVICE}"
 
     def partitions_moving(self, now: float) -> list[Moving]:
-        """Return the progress of up to `MOVING_MAX` active pulls, for status output."""
-        pulls = [*self._underway, *(p for p in self._queue if p not in self._underway)]
-        started_pulls = [pull for pull in pulls if pull.began is not None]
-        return [pull.moving(now) for pull in started_pulls[:MOVING_MAX]]
+        """Return the progress of up to `TRANSFERS_MAX` active pulls, for status output."""
+        pulls = [*self._active_pulls, *(p for p in self._queue if p not in self._active_pulls)]
+        started_pulls = [pull for pull in pulls if pull.started_at is not None]
+        return [pull.transfer_status(now) for pull in started_pulls[:TRANSFERS_MAX]]
 
-    def _assign(self) -> dict[tuple[str, int], list[int]]:
+    def _assign_partitions(self) -> dict[tuple[str, int], list[int]]:
         """Choose the next round's partitions, grouped by source and replication factor."""
         now = self.clock.seconds()
         view = self.context.view
@@ -265,10 +267,10 @@ class PartitionPuller:
                     break
         return assignments
 
-    async def _compare(self) -> bool:
+    async def _start_round(self) -> bool:
         """Begin a round. Return True if any member answered."""
-        assignments = self._assign()
-        for peer, error in (await self.sources.take(peer for peer, _ in assignments)).items():
+        assignments = self._assign_partitions()
+        for peer, error in (await self.sources.copy_state(peer for peer, _ in assignments)).items():
             self._back_off(peer, error)
         batches = sorted(
             assignment
@@ -277,7 +279,7 @@ class PartitionPuller:
         )
         outcomes: list[tuple[bool, Any]] = await DeferredList(
             [
-                Deferred.fromCoroutine(self._roots(peer, copies, partitions))
+                Deferred.fromCoroutine(self._compare_roots(peer, copies, partitions))
                 for (peer, copies), partitions in batches
             ],
             consumeErrors=True,
@@ -288,7 +290,7 @@ class PartitionPuller:
                 self._back_off(peer, result.value)
         return any(ok for ok, _ in outcomes)
 
-    async def _roots(self, peer: str, copies: int, partitions: list[int]) -> None:
+    async def _compare_roots(self, peer: str, copies: int, partitions: list[int]) -> None:
         """Compare some partitions with a member, and queue those that differ."""
         view = self.context.view
         records = self.context.records
@@ -299,20 +301,20 @@ class PartitionPuller:
             copies,
             tuple(partitions),
             tuple(local_roots),
-            not self.moves,
-            takes_incomplete=self.moves,
+            not self.is_ring_change,
+            takes_incomplete=self.is_ring_change,
         )
-        reply = await self.context.ask_roots(peer, op)
+        reply = await self.context.fetch_roots(peer, op)
         if peer not in self.sources.copied:
             return  # The transfer was restarted meanwhile.
         self.needs_all_owners.update((partition, copies) for partition in reply.incomplete)
         for partition, peer_root in zip(partitions, reply.roots, strict=True):
             local_root = records.merkle_index.root(copies, partition)
             if not peer_root:
-                self._unready.add((partition, peer, copies))
+                self._unready_pairs.add((partition, peer, copies))
                 self._retry_at[partition, peer, copies] = self.clock.seconds() + RETRY_S
                 continue
-            self._unready.discard((partition, peer, copies))
+            self._unready_pairs.discard((partition, peer, copies))
             if local_root == peer_root:
                 self.state.mark_complete((partition, peer, copies))
                 self.context.trees.note_comparison((partition, peer, copies), True, "")
@@ -323,17 +325,17 @@ class PartitionPuller:
                     )
                 )
 
-    async def _pull(self, pull: PartitionPull) -> None:
+    async def _pull_batch(self, pull: PartitionPull) -> None:
         """Pull one batch of a partition, and requeue the partition if it is unfinished."""
         if not self.context.view.is_healthy(pull.peer):
             return
-        keys_before = pull.done
-        with self.context.records.in_flight.work():
+        keys_before = pull.keys_copied
+        with self.context.records.in_flight.track():
             try:
                 is_complete = await pull.step(self.clock.seconds())
-                self.state.has_room = self.state.has_room or pull.done > 0
+                self.state.has_free_space = self.state.has_free_space or pull.keys_copied > 0
             except DynamoError as error:
-                self.state.has_room = not isinstance(error, StorageFull)
+                self.state.has_free_space = not isinstance(error, StorageFull)
                 self._back_off(pull.peer, error)
                 return
             except CancelledError:
@@ -343,10 +345,10 @@ class PartitionPuller:
                 self._back_off(pull.peer, "copying a partition failed")
                 log.failure("Copying a partition from {peer} failed", peer=pull.peer)
                 return
-        if pull not in self._underway:
+        if pull not in self._active_pulls:
             return  # The transfer was restarted meanwhile.
         pair = (pull.partition, pull.peer, pull.copies)
-        self.work_done += 0 if pair in self._blockers else pull.done - keys_before
+        self.work_done += 0 if pair in self._blockers else pull.keys_copied - keys_before
         if not is_complete:
             self._queue.append(pull)
         elif not pull.failed:
@@ -365,14 +367,14 @@ class PartitionPuller:
 
         `peer` is tried first, then all other members. Raises the errors of `fetch_chunk`.
         """
-        return await self._chunks.run(self._fetch, digest, peer)
+        return await self._chunk_slots.run(self._fetch, digest, peer)
 
     async def _fetch(self, digest: bytes, peer: str) -> int:
         view = self.context.view
         await self._renew_grant(peer)
         await self.pace.throttle()
         with await view.transfers.take(LARGE_READ):
-            if not await read_each(view.replica(view.name), [digest]):
+            if not await find_unreadable(view.replica(view.name), [digest]):
                 return 0
             data = await fetch_chunk(digest, [view.replica(peer), *other_members(view, peer)])
             await view.replica(view.name).write_chunk(digest, data)
@@ -387,5 +389,5 @@ class PartitionPuller:
             return
         self.limit_share(peer, share)  # Prevents duplicate requests from concurrent fetches.
         with suppress(DynamoError):  # The chunks may still come from other members.
-            reply = await self.context.ask(peer, Pull(()))
+            reply = await self.context.send(peer, Pull(()))
             self.limit_share(peer, reply.share)

@@ -9,7 +9,7 @@ from typing import Protocol
 
 import attrs
 
-from dynamo.errors import Corrupt, DynamoError, MissingChunks, PeerBroke
+from dynamo.errors import Corrupt, DynamoError, MissingChunks, PeerProtocolError
 from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.rebalance.handover import describe_file
 from dynamo.kernel.repair.partition_sync import PartitionSync
@@ -17,13 +17,13 @@ from dynamo.kernel.replica.transfer import ChunkUnavailable
 from dynamo.kernel.ring.layout.data_requirements import Moving
 from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.storage.records import row_keys
-from dynamo.kernel.storage.records.record_jobs import Merging
+from dynamo.kernel.storage.records.record_jobs import MergeRequest
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.row_repair import merge_damaged
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.kernel.wire.peer_messages import Pull, Read
 from dynamo.log import make_logger
-from dynamo.runtime.outcomes import results_in_batches
+from dynamo.runtime.outcomes import gather_in_batches
 
 KEYS_AT_ONCE = 32
 """Keys per pull request, and per merge job."""
@@ -52,16 +52,16 @@ class PartitionPull(PartitionSync):
 
     puller: Puller = attrs.field(kw_only=True)
     leaves_at_once: int = 256
-    began: float | None = None
+    started_at: float | None = None
     """The value of `now` at the first step."""
 
     size: int = 0
     """Bytes copied."""
 
-    done: int = 0
+    keys_copied: int = 0
     """Keys copied."""
 
-    listed: int = 0
+    keys_listed: int = 0
     """Keys known to differ, including those that are copied already."""
 
     blocker: str = ""
@@ -69,20 +69,20 @@ class PartitionPull(PartitionSync):
 
     async def step(self, now: float) -> bool:
         """Copy one batch of keys. Return True if the pass is complete."""
-        if self.began is None:
-            self.began = now
+        if self.started_at is None:
+            self.started_at = now
         if self._leaves is None:
-            self._leaves = self._nearly_all() or await self._descend()
+            self._leaves = self._all_leaves_if_sparse() or await self._find_differing_leaves()
         if not self._keys and self._leaves:
-            self._keys.extend(await self._list())
-            self.listed = self.done + len(self._keys)
+            self._keys.extend(await self._list_differing_keys())
+            self.keys_listed = self.keys_copied + len(self._keys)
         if self._keys:
             keys = [self._keys.popleft() for _ in range(min(KEYS_AT_ONCE, len(self._keys)))]
-            pulled_count = await self._take(keys)
+            pulled_count = await self._pull_records(keys)
             self._keys.extendleft(reversed(keys[pulled_count:]))
         return not self._keys and not self._leaves
 
-    def _nearly_all(self) -> list[int]:
+    def _all_leaves_if_sparse(self) -> list[int]:
         """Return all leaves if most of them are empty on this node, and otherwise none.
 
         An almost empty node lacks nearly every key, so it need not find out which leaves differ.
@@ -91,46 +91,50 @@ class PartitionPull(PartitionSync):
         filled_count = sum(1 for total in leaves if total)
         return list(range(len(leaves))) if 2 * filled_count < len(leaves) else []
 
-    def moving(self, now: float) -> Moving:
+    def transfer_status(self, now: float) -> Moving:
         """Return this transfer's progress for status output."""
-        elapsed_s = max(now - (self.began or 0.0), 0.001)
+        elapsed_s = max(now - (self.started_at or 0.0), 0.001)
         seconds_left = None
         # The number of keys is unknown until all leaves are listed.
-        if self.done and not self._leaves:
-            seconds_left = round(elapsed_s * (self.listed - self.done) / self.done, 1)
+        if self.keys_copied and not self._leaves:
+            seconds_left = round(
+                elapsed_s * (self.keys_listed - self.keys_copied) / self.keys_copied, 1
+            )
         rate = round(self.size / elapsed_s, 1)
         local_name = self.context.view.name
         return Moving(self.peer, local_name, self.partition, self.size, rate, seconds_left)
 
-    async def _take(self, keys: list[tuple[bytes, bytes]]) -> int:
+    async def _pull_records(self, keys: list[tuple[bytes, bytes]]) -> int:
         """Pull and merge the records of `keys`. Return how many the peer's response covered."""
-        reply = await self.context.ask(self.peer, Pull(tuple(keys)))
+        reply = await self.context.send(self.peer, Pull(tuple(keys)))
         if not 0 < len(reply.records) <= len(keys):
-            raise PeerBroke(self.peer, "did not answer with records")
+            raise PeerProtocolError(self.peer, "did not answer with records")
         self.puller.limit_share(self.peer, reply.share)
-        merges: list[Merging] = []
+        merges: list[MergeRequest] = []
         for (bucket_id, key), data in zip(keys, reply.records, strict=False):
             bucket = self.context.records.buckets.by_id.get(bucket_id)
             if bucket is None or not data:
                 continue
             try:
-                record = RECORD_ROWS[RECORDS].decode(row_keys.row(bucket_id, key), data)
+                record = RECORD_ROWS[RECORDS].decode(row_keys.row_key(bucket_id, key), data)
             except Corrupt as error:
                 # The peer may still repair the record, so the partition must be pulled again.
-                self._fail((bucket_id, key), f"its record on {self.peer} is corrupt ({error})")
+                self._record_failure(
+                    (bucket_id, key), f"its record on {self.peer} is corrupt ({error})"
+                )
                 continue
             merges.append((bucket_id, key, record, bucket.properties.conflicts == "latest"))
         await self._merge_all(merges)
         self.puller.state.keys += len(merges)
-        self.done += len(reply.records)
-        self._count(sum(len(data) for data in reply.records))
+        self.keys_copied += len(reply.records)
+        self._count_bytes(sum(len(data) for data in reply.records))
         return len(reply.records)
 
-    def _count(self, size: int) -> None:
+    def _count_bytes(self, size: int) -> None:
         self.size += size
         self.puller.state.bytes += size
 
-    async def _merge_all(self, merges: list[Merging]) -> None:
+    async def _merge_all(self, merges: list[MergeRequest]) -> None:
         """Merge records in one job. Then fetch the chunks that are not intact on this disk."""
         if not merges:
             return
@@ -144,9 +148,11 @@ class PartitionPull(PartitionSync):
             for merging, outcome in zip(merges, outcomes, strict=True)
             if not isinstance(outcome, Record) or outcome.chunk_lists()
         ]
-        await results_in_batches((self._complete(*pair) for pair in chunked_merges), FILES_AT_ONCE)
+        await gather_in_batches(
+            (self._complete_merge(*pair) for pair in chunked_merges), FILES_AT_ONCE
+        )
 
-    async def _complete(self, merging: Merging, outcome: Record | DynamoError) -> None:
+    async def _complete_merge(self, merging: MergeRequest, outcome: Record | DynamoError) -> None:
         """Fetch a record's chunks, and retry its merge if that failed with `MissingChunks`."""
         bucket_id, key, record, latest = merging
         records = self.context.records
@@ -158,13 +164,13 @@ class PartitionPull(PartitionSync):
             else:
                 await records.merge(bucket_id, key, record, latest=latest, is_pulled=True)
         except (ChunkUnavailable, MissingChunks, Corrupt) as error:
-            self._fail((bucket_id, key), str(error))
+            self._record_failure((bucket_id, key), str(error))
 
-    async def _keep_damaged(self, merging: Merging, lost_chunks: list[bytes]) -> None:
+    async def _keep_damaged(self, merging: MergeRequest, lost_chunks: list[bytes]) -> None:
         """Store a record without the chunks that no member has, so that its file stays listed."""
         record_id = merging[:2]
         read = Read(*record_id, True, is_background=True)
-        reply = await self.context.ask(self.peer, read)
+        reply = await self.context.send(self.peer, read)
         if not reply.record.chunk_digests().issuperset(lost_chunks):
             self.failed += 1  # It was replaced or erasure-coded meanwhile. The next pass copies it.
             return
@@ -176,7 +182,7 @@ class PartitionPull(PartitionSync):
             count=len(lost_chunks),
         )
 
-    def _fail(self, record_id: RecordId, reason: str) -> None:
+    def _record_failure(self, record_id: RecordId, reason: str) -> None:
         self.failed += 1
         if not self.blocker:
             name = describe_file(self.context, record_id)
@@ -191,9 +197,9 @@ class PartitionPull(PartitionSync):
 
         async def fetch(digest: bytes) -> None:
             try:
-                self._count(await self.puller.fetch(digest, self.peer))
+                self._count_bytes(await self.puller.fetch(digest, self.peer))
             except MissingChunks:
                 lost_chunks.append(digest)
 
-        await results_in_batches(map(fetch, sorted(record.chunk_digests())))
+        await gather_in_batches(map(fetch, sorted(record.chunk_digests())))
         return lost_chunks

@@ -19,17 +19,17 @@ from dynamo.errors import NotReady
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.outdated_records import may_keep
 from dynamo.kernel.model.record import EMPTY, Record
-from dynamo.kernel.replica.fan_out import ask_members
+from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import proposal_rows, record_rows, row_keys
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.set_aside import set_aside
 from dynamo.kernel.wire.peer_messages import Read
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
 BATCH = 128
-REPLY_S = 30.0
+REPLY_TIMEOUT_S = 30.0
 
 
 class RecordVerdict(Enum):
@@ -69,7 +69,7 @@ class RecordReview:
 
     async def run(self) -> None:
         """Review all records. Raises `DynamoError` if the store fails or the node stops."""
-        while await self.records.submit(proposal_rows.delete_some, frees_space=True):
+        while await self.records.submit(proposal_rows.delete_batch, frees_space=True):
             continue  # An old proposal could be applied again, now that its tombstone is purged.
         for table in record_rows.TABLES:
             for bucket_id in sorted(self.records.buckets.by_id):
@@ -82,7 +82,9 @@ class RecordReview:
         ):
             if self.is_stopped:
                 raise NotReady("This node is stopping.")
-            verdicts = await all_results(self._judge(bucket_id, *row) for row in rows.items())
+            verdicts = await gather_results(
+                self._review_record(bucket_id, *row) for row in rows.items()
+            )
             self.verdicts.update(verdicts)
             by_key = dict(zip(rows, verdicts, strict=True))
             if keys := [key for key in rows if by_key[key] is RecordVerdict.SET_ASIDE]:
@@ -91,30 +93,36 @@ class RecordReview:
             start = max(rows) + b"\0"
 
     def _read_rows(self, table: str, bucket_id: bytes, start: bytes) -> dict[bytes, Record]:
-        rows = islice(row_keys.walk(self.records.engine.view(), table, bucket_id, start), BATCH)
+        rows = islice(
+            row_keys.walk_keys(self.records.engine.view(), table, bucket_id, start), BATCH
+        )
         return {
-            key: record_rows.decode(table, row_keys.row(bucket_id, key), data).record.strip()
+            key: record_rows.decode_stored(
+                table, row_keys.row_key(bucket_id, key), data
+            ).record.strip()
             for key, data in rows
         }
 
-    async def _judge(self, bucket_id: bytes, key: bytes, record: Record) -> RecordVerdict:
+    async def _review_record(self, bucket_id: bytes, key: bytes, record: Record) -> RecordVerdict:
         if all(
             self.is_new_actor(version.actor) and not version.deleted for version in record.versions
         ):
             return RecordVerdict.KEEP
-        verdict = await self._compare(bucket_id, key, record)
+        verdict = await self._compare_with_owners(bucket_id, key, record)
         bucket = self.records.buckets.by_id.get(bucket_id)
         if verdict in (RecordVerdict.WAIT, RecordVerdict.RETRY) and bucket is not None:
             self.unverified_buckets.add(bucket.name)
         return self.fallbacks.get(verdict, verdict)
 
-    async def _compare(self, bucket_id: bytes, key: bytes, record: Record) -> RecordVerdict:
+    async def _compare_with_owners(
+        self, bucket_id: bytes, key: bytes, record: Record
+    ) -> RecordVerdict:
         view = self.view
         copies = self.records.merkle_index.copies_of(bucket_id)
         owners = view.ring.owners(view.ring.partition(bucket_id, key), copies)
         names = [name for name in owners if name != view.name and view.is_healthy(name)]
         read = Read(bucket_id, key, full=False, strict=True, is_background=True)
-        replies, _ = await ask_members(view, self.clock, names, read, REPLY_S)
+        replies, _ = await query_members(view, self.clock, names, read, REPLY_TIMEOUT_S)
         latest = self.records.buckets.may_keep_latest(bucket_id)
         merge = partial(Record.merge, latest=latest)
         owners_record = reduce(merge, (reply.record for reply in replies.values()), EMPTY)
@@ -132,6 +140,6 @@ def _set_aside_all(
     table: str, bucket_id: bytes, keys: list[bytes], txn: Transaction, effects: CommitEffects
 ) -> None:
     for key in keys:
-        row = record_rows.look(txn, table, bucket_id, key)
-        if row is not record_rows.NOTHING:
+        row = record_rows.read_stored(txn, table, bucket_id, key)
+        if row is not record_rows.NO_ROW:
             set_aside(txn, effects, table, bucket_id, key, row)

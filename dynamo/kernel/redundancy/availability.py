@@ -18,17 +18,17 @@ from dynamo.kernel.redundancy.rules.availability import (
     Availability,
     BucketGroup,
     BucketNeeds,
-    Prospect,
     QuorumRelief,
     Replica,
+    RequestOutlook,
     RingOutage,
 )
 from dynamo.kernel.redundancy.rules.shards import Scheme
-from dynamo.kernel.replica.read_dependencies import is_given_up
+from dynamo.kernel.replica.read_dependencies import is_abandoned
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.redundancy_messages import MemberReport
 
-_PLAIN = RequestOptions()
+_DEFAULT_OPTIONS = RequestOptions()
 
 
 class BucketSettings(NamedTuple):
@@ -65,7 +65,9 @@ class AvailabilityCache:
             stalled = frozenset(self._list_stalled(recovering, down_members))
             outage = RingOutage(view.ring, view.second_ring, down_members, stalled)
             buckets = self.group_buckets() or {BucketSettings(BucketProperties()): []}
-            groups = (self._judge(outage, settings, names) for settings, names in buckets.items())
+            groups = (
+                self._assess_group(outage, settings, names) for settings, names in buckets.items()
+            )
             self._availability = Availability(tuple(groups), outage.can_change_buckets)
             self._inputs = inputs
         return self._availability
@@ -90,7 +92,7 @@ class AvailabilityCache:
         return groups
 
     def resolve_needs(
-        self, settings: BucketSettings, options: RequestOptions = _PLAIN
+        self, settings: BucketSettings, options: RequestOptions = _DEFAULT_OPTIONS
     ) -> BucketNeeds:
         """Return what requests with these options need in such a bucket."""
         rings = self.view.ring, self.view.second_ring
@@ -105,24 +107,26 @@ class AvailabilityCache:
     def _list_stalled(
         self, recovering: Mapping[str, Mapping[int, tuple[int, ...]]], down_members: frozenset[str]
     ) -> Iterator[Replica]:
-        awaited_members = {name for name in down_members if not is_given_up(self.view, name)}
+        awaited_members = {name for name in down_members if not is_abandoned(self.view, name)}
         for name in recovering.keys() - down_members if awaited_members else ():
             for copies, partitions in recovering[name].items():
                 for partition in partitions:
                     if awaited_members.intersection(self.view.ring.owners(partition, copies)):
                         yield name, copies, partition
 
-    def _judge(self, outage: RingOutage, settings: BucketSettings, names: list[str]) -> BucketGroup:
-        outlook = outage.judge(self.resolve_needs(settings))
+    def _assess_group(
+        self, outage: RingOutage, settings: BucketSettings, names: list[str]
+    ) -> BucketGroup:
+        outlook = outage.assess(self.resolve_needs(settings))
         return BucketGroup(
             names=tuple(sorted(names)),
-            prospect=outlook,
+            outlook=outlook,
             reliefs=tuple(self._list_reliefs(outage, settings, outlook)),
-            fails_if_strict=outage.judge(self.resolve_needs(settings, STRICT)).spare < 0,
+            fails_if_strict=outage.assess(self.resolve_needs(settings, STRICT)).spare < 0,
         )
 
     def _list_reliefs(
-        self, outage: RingOutage, settings: BucketSettings, outlook: Prospect
+        self, outage: RingOutage, settings: BucketSettings, outlook: RequestOutlook
     ) -> Iterator[QuorumRelief]:
         """Yield the largest R with which all reads and listings succeed, and the W for writes."""
         needs = self.resolve_needs(settings)
@@ -130,7 +134,7 @@ class AvailabilityCache:
         r = needs.read.r
         for count in range(r - 1, 0, -1) if outlook.unreadable or not outlook.can_list else ():
             lowered_settings = settings._replace(properties=replace(properties, r=count))
-            lowered_outlook = outage.judge(self.resolve_needs(lowered_settings))
+            lowered_outlook = outage.assess(self.resolve_needs(lowered_settings))
             if lowered_outlook.can_list and not lowered_outlook.unreadable:
                 is_stale = count + needs.write.w <= needs.read.n
                 yield QuorumRelief("r", count, str(properties.r or "default"), is_stale)
@@ -140,7 +144,7 @@ class AvailabilityCache:
                 break
         for count in range(needs.write.w - 1, 0, -1) if outlook.unwritable else ():
             lowered_settings = settings._replace(properties=replace(settings.properties, w=count))
-            if not outage.judge(self.resolve_needs(lowered_settings)).unwritable:
+            if not outage.assess(self.resolve_needs(lowered_settings)).unwritable:
                 is_stale = r + count <= needs.read.n
                 yield QuorumRelief("w", count, str(properties.w or "default"), is_stale)
                 break

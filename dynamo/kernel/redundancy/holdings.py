@@ -42,7 +42,7 @@ class FilePage(NamedTuple):
     rows: list[tuple[bytes, list[ReferencedFile]]]
     """The position of each row, with its large or corrupt files."""
 
-    following: bytes | None
+    next_start: bytes | None
     """The position of the next page, or None at the end."""
 
 
@@ -71,8 +71,8 @@ _Rows = Iterator[tuple[bytes, list[ReferencedFile], int]]
 def _scan_records(
     view: View, table: str, bucket_id: bytes, start: bytes, checks_bodies: bool
 ) -> _Rows:
-    for key, data in row_keys.walk(view, table, bucket_id, start):
-        row = record_rows.decode(table, row_keys.row(bucket_id, key), data)
+    for key, data in row_keys.walk_keys(view, table, bucket_id, start):
+        row = record_rows.decode_stored(table, row_keys.row_key(bucket_id, key), data)
         if checks_bodies and not row.is_corrupt:
             row = record_rows.check_bodies(view, table, bucket_id, key, row)
         chunked_versions = [version for version in row.record.versions if version.chunks]
@@ -86,11 +86,11 @@ def _scan_records(
 
 
 def _scan_fragments(view: View, bucket_id: bytes, start: bytes) -> _Rows:
-    for row in fragment_rows.rows_under(view, bucket_id, start):
+    for row in fragment_rows.scan_row_keys(view, bucket_id, start):
         if (fragment := fragment_rows.read_intact_row(view, row)) is None:
             yield row, [ReferencedFile(FileRef(bucket_id, b""))], 0
         else:
-            file = FileRef(bucket_id, fragment.key, fragment_rows.split_row(row)[0])
+            file = FileRef(bucket_id, fragment.key, fragment_rows.parse_row_key(row)[0])
             yield row, [ReferencedFile(file, fragment.own_chunks)], len(fragment.chunks)
 
 
@@ -100,15 +100,15 @@ class HoldingsReader:
 
     repair: CorruptionRepair
     checks_chunks: bool = True
-    absent: list[bytes] = attrs.field(factory=list)
+    missing_chunks: list[bytes] = attrs.field(factory=list)
     """Digests of the chunks found missing."""
 
-    def is_intact(self, digest: bytes) -> bool:
+    def check_chunk(self, digest: bytes) -> bool:
         """Return True if a chunk exists, and its last read has not failed."""
         if digest in self.repair.unreadable:
             return False
         if not (exists := self.repair.records.chunks.has(digest)):
-            self.absent.append(digest)
+            self.missing_chunks.append(digest)
         return exists
 
     def read_holding(self, file: FileRef) -> Holding:
@@ -117,20 +117,21 @@ class HoldingsReader:
         if not file.content:
             return _read_record(view, file)
         rows = (
-            record_rows.look(view, table, file.bucket_id, file.key) for table in record_rows.TABLES
+            record_rows.read_stored(view, table, file.bucket_id, file.key)
+            for table in record_rows.TABLES
         )
         all_versions = (version for row in rows for version in row.record.versions)
         versions = [v for v in all_versions if v.chunks and content_id(v.chunks) == file.content]
         fragments = [Fragment(file.key, v.chunks, 1, 0) for v in versions if not v.coded][:1]
-        prefix = fragment_rows.prefix_of(file.bucket_id, file.key, file.content)
-        for row in list(fragment_rows.rows_under(view, prefix)):
+        prefix = fragment_rows.row_key_prefix(file.bucket_id, file.key, file.content)
+        for row in list(fragment_rows.scan_row_keys(view, prefix)):
             fragments += filter(None, [fragment_rows.read_intact_row(view, row)])
         shards = []
         is_uncertain = False
         for fragment in fragments:
             digests = fragment.own_chunks if self.checks_chunks else ()
             damaged_stripes = tuple(
-                stripe for stripe, digest in enumerate(digests) if not self.is_intact(digest)
+                stripe for stripe, digest in enumerate(digests) if not self.check_chunk(digest)
             )
             is_uncertain |= any(
                 self.repair.unreadable.get(digests[stripe]) == "error" for stripe in damaged_stripes

@@ -46,7 +46,7 @@ FINDINGS_MAX = 10_000
 SAMPLE_CHUNKS = 4096
 EXAMPLES_MAX = 3
 
-PROMPT_S = 1.0
+REPORT_WAIT_S = 1.0
 """Maximum time that a redundancy report waits for a scan."""
 
 COOLDOWN_FACTOR = 3
@@ -57,12 +57,12 @@ COOLDOWN_FACTOR = 3
 class InventoryPass:
     """The progress and results of one inventory scan."""
 
-    began: float = -inf
+    started_at: float = -inf
     duration_s: float = 0.0
     disk: object = None
     placement: object = None
     damage: int = 0
-    """The corruption count (`CorruptionRepair.found`) that this scan covers."""
+    """The corruption count (`CorruptionRepair.damage_count`) that this scan covers."""
 
     folder: int = 256
     """The next chunk directory to compare (first digest byte); 256 when done."""
@@ -70,14 +70,14 @@ class InventoryPass:
     unsampled: int = 256
     """The first directory that a sample has left to the next scan."""
 
-    compared: int = 0
-    with_orphans: set[int] = attrs.field(factory=set)
+    chunks_compared: int = 0
+    orphan_folders: set[int] = attrs.field(factory=set)
     has_absent: bool = False
     has_damage: bool = False
     ranges: list[tuple[bytes, str, bytes]] | None = None
     """Remaining (bucket id, table, position) ranges; None during the first phase."""
 
-    verifies: bytes = b""
+    placement_digest: bytes = b""
     """Digest of the placement that this scan verifies. Empty if an earlier result is reused."""
 
     inspected: dict[str, str] = attrs.field(factory=dict)
@@ -97,11 +97,11 @@ class Inventory(Task):
     locator: Locator
     node_state: NodeState
     sweep: ChunkSweep
-    last: InventoryPass = attrs.field(factory=InventoryPass)
+    last_scan: InventoryPass = attrs.field(factory=InventoryPass)
     """The last completed scan."""
 
-    _running: InventoryPass | None = None
-    _is_wanted: bool = False
+    _current_scan: InventoryPass | None = None
+    _is_requested: bool = False
     _may_reuse: bool = True
     _invalidations: int = 0
     _waiters: list[Deferred[None]] = attrs.field(factory=list)
@@ -111,23 +111,25 @@ class Inventory(Task):
         self._view = self.locator.view
         self._records = self._repair.records
         self._clock = self._repair.clock
-        self._verified = VerifiedPlacement.read(self._records.engine.view())
+        self._verified_placement = VerifiedPlacement.read(self._records.engine.view())
         self._records.chunks.is_complete = lambda: (
-            self._is_undamaged() and self.last.unsampled == 256 and not self.why_unverified()
+            self._is_undamaged()
+            and self.last_scan.unsampled == 256
+            and not self.unverified_reason()
         )
 
-    def why_unverified(self) -> str:
+    def unverified_reason(self) -> str:
         """Return why the last scan is out of date, as a phrase following the node's name, or ""."""
-        if self.last.disk != self._disk():
+        if self.last_scan.disk != self._disk_state():
             return "has not checked its chunk files yet"
-        if self._repair.has_damage and self.last.damage != self._repair.found:
+        if self._repair.has_damage and self.last_scan.damage != self._repair.damage_count:
             return "has found damage, and has not identified the affected files yet"
         return ""
 
     @property
     def covers_placement(self) -> bool:
         """True if the last scan used the current ring and erasure coding schemes."""
-        return self.last.placement == self._placement()
+        return self.last_scan.placement == self._placement_state()
 
     def invalidate(self) -> None:
         """Force a rescan after a running member has lost fragments of unknown files."""
@@ -136,72 +138,78 @@ class Inventory(Task):
         self.wake()
 
     def member_appeared(self, name: str) -> None:
-        self._is_wanted = True
+        self._is_requested = True
 
     def hurry(self) -> None:
-        self._is_wanted = True
+        self._is_requested = True
         self._may_reuse = False
 
     async def refresh(self, is_outdated: bool) -> None:
-        """Rescan if the results may have changed, and wait up to `PROMPT_S` for completion."""
-        last_scan = self.last
+        """Rescan if the results may have changed, and wait up to `REPORT_WAIT_S` for completion."""
+        last_scan = self.last_scan
         now = self._clock.seconds()
-        is_rested = now >= last_scan.began + (1 + COOLDOWN_FACTOR) * last_scan.duration_s
-        may_repeat = last_scan.duration_s < PROMPT_S or is_rested
-        if self._running is None and (is_outdated or (last_scan.findings and may_repeat)):
-            self._is_wanted = True
-        if self._is_due() if self._running is None else now < self._running.began + PROMPT_S:
+        is_rested = now >= last_scan.started_at + (1 + COOLDOWN_FACTOR) * last_scan.duration_s
+        may_repeat = last_scan.duration_s < REPORT_WAIT_S or is_rested
+        if self._current_scan is None and (is_outdated or (last_scan.findings and may_repeat)):
+            self._is_requested = True
+        if (
+            self._is_due()
+            if self._current_scan is None
+            else now < self._current_scan.started_at + REPORT_WAIT_S
+        ):
             self.wake()
             waiter = Deferred[None](self._waiters.remove)
             self._waiters.append(waiter)
-            await waiter.addTimeout(PROMPT_S, self._clock, lambda *_: None)
+            await waiter.addTimeout(REPORT_WAIT_S, self._clock, lambda *_: None)
 
     def is_restoring(self) -> bool:
-        return self._running is not None  # Operators wait for the scan before replacing a disk.
+        return (
+            self._current_scan is not None
+        )  # Operators wait for the scan before replacing a disk.
 
     async def step(self) -> bool:
-        if self._running is None:
+        if self._current_scan is None:
             if not self._is_due():
                 while self._waiters:
                     self._waiters.pop().callback(None)
                 return False
-            self._running = self._begin()
-            self._is_wanted = False
-        scan = self._running
+            self._current_scan = self._begin_scan()
+            self._is_requested = False
+        scan = self._current_scan
         if scan.folder < 256:
             await self._compare_folder(scan)
-        elif scan.ranges is None or scan.placement != self._placement():
+        elif scan.ranges is None or scan.placement != self._placement_state():
             await self._plan_scan(scan)
         elif scan.ranges:
             await self._scan_page(scan, scan.ranges)
         else:
-            scan.duration_s = self._clock.seconds() - scan.began
-            self.last = scan
-            self._running = None
-            self.sweep.suspects |= scan.with_orphans
+            scan.duration_s = self._clock.seconds() - scan.started_at
+            self.last_scan = scan
+            self._current_scan = None
+            self.sweep.suspects |= scan.orphan_folders
             if scan.unsampled < 256:
-                self._is_wanted = True
-            if scan.verifies:
+                self._is_requested = True
+            if scan.placement_digest:
                 await self._persist(scan)
         return True
 
     def _is_due(self) -> bool:
-        return self._is_wanted or bool(self.why_unverified()) or not self.covers_placement
+        return self._is_requested or bool(self.unverified_reason()) or not self.covers_placement
 
     def _is_undamaged(self) -> bool:
         """Return True if this process has seen no sign of missing or corrupt data."""
-        return not (self._repair.found or self._records.chunks.is_doubted)
+        return not (self._repair.damage_count or self._records.chunks.needs_audit)
 
-    def _disk(self) -> object:
+    def _disk_state(self) -> object:
         """Return a value that changes if chunk files may have vanished."""
-        return self._repair.vanished, self._records.chunks.is_doubted
+        return self._repair.vanished, self._records.chunks.needs_audit
 
-    def _placement(self) -> object:
+    def _placement_state(self) -> object:
         """Return a value that changes whenever file ownership or fragment placement may change."""
         view = self._view
         coded = self.locator.coded
         ownership = view.layout.order, view.ring.version, self.node_state.has_all_data
-        spreading_buckets = tuple(self._records.buckets.spreading)
+        spreading_buckets = tuple(self._records.buckets.previous_copies)
         return ownership, spreading_buckets, coded.revision, coded.schemes(), self._invalidations
 
     def _digest_placement(self) -> bytes:
@@ -220,41 +228,48 @@ class Inventory(Task):
             )
             for bucket_id, scheme in self.locator.coded.schemes().items()
         )
-        state = view.layout.order, self.node_state.has_all_data, sorted(buckets.spreading), schemes
+        state = (
+            view.layout.order,
+            self.node_state.has_all_data,
+            sorted(buckets.previous_copies),
+            schemes,
+        )
         return blake2b(repr(state).encode(), digest_size=16).digest()
 
     async def _persist(self, scan: InventoryPass) -> None:
         placement = VerifiedPlacement()
         if self.locator.coded.schemes() and not scan.findings:
-            placement = VerifiedPlacement(scan.verifies, scan.inspected)
-        if placement != self._verified:
-            self._verified = placement
+            placement = VerifiedPlacement(scan.placement_digest, scan.inspected)
+        if placement != self._verified_placement:
+            self._verified_placement = placement
             with suppress(StorageFault):  # The next process scans again.
                 await self._records.submit(lambda txn, _: placement.write(txn), frees_space=True)
 
-    def _begin(self) -> InventoryPass:
-        is_compared = self.last.disk == self._disk() and not self.last.has_absent
-        folder = self.last.unsampled if is_compared else 0
-        if self.last.disk is None:  # Afterwards, repair and scrub check the quarantine.
+    def _begin_scan(self) -> InventoryPass:
+        is_compared = self.last_scan.disk == self._disk_state() and not self.last_scan.has_absent
+        folder = self.last_scan.unsampled if is_compared else 0
+        if self.last_scan.disk is None:  # Afterwards, repair and scrub check the quarantine.
             folder = IN_QUARANTINE
-        return InventoryPass(self._clock.seconds(), disk=self._disk(), folder=folder)
+        return InventoryPass(self._clock.seconds(), disk=self._disk_state(), folder=folder)
 
     async def _compare_folder(self, scan: InventoryPass) -> None:
         """Check the next referenced chunk directory, and queue missing chunks for repair."""
         records = self._records
         diff = await compare_directory(records, scan.folder, self)
         if diff.orphans:
-            scan.with_orphans.add(scan.folder)
-        if diff.absent:
+            scan.orphan_folders.add(scan.folder)
+        if diff.missing_chunks:
             missing_chunks = await records.preloader.call(
-                partial(records.missing_chunks, diff.absent)
+                partial(records.missing_chunks, diff.missing_chunks)
             )
             for digest in missing_chunks:
                 scan.has_absent |= self._repair.queue_chunk(digest, MissingChunks((digest,)))
-        scan.compared += diff.referenced
+        scan.chunks_compared += diff.referenced
         scan.folder = await records.preloader.call(partial(self._next_folder, scan.folder))
-        is_known = self.last.disk is None and records.chunks.was_complete and self._is_undamaged()
-        if is_known and scan.compared >= SAMPLE_CHUNKS:
+        is_known = (
+            self.last_scan.disk is None and records.chunks.was_complete and self._is_undamaged()
+        )
+        if is_known and scan.chunks_compared >= SAMPLE_CHUNKS:
             scan.unsampled = scan.folder
             scan.folder = 256
 
@@ -264,8 +279,8 @@ class Inventory(Task):
         return next((row[0] for row in rows), 256)
 
     async def _plan_scan(self, scan: InventoryPass) -> None:
-        scan.placement = self._placement()
-        scan.damage = self._repair.found
+        scan.placement = self._placement_state()
+        scan.damage = self._repair.damage_count
         scan.has_damage = scan.has_absent or self._repair.has_damage
         scan.findings = {}
         scan.lost = {}
@@ -274,15 +289,15 @@ class Inventory(Task):
             ranges = list(product(sorted(self._records.buckets.by_id), FILE_TABLES, [b""]))
         else:
             ranges = list(product(sorted(self.locator.coded.schemes()), [RECORDS], [b""]))
-        may_reuse = self._may_reuse and not (scan.has_damage or scan.verifies)
-        scan.verifies = self._digest_placement()
+        may_reuse = self._may_reuse and not (scan.has_damage or scan.placement_digest)
+        scan.placement_digest = self._digest_placement()
         self._may_reuse = True
         names = list_members(self._view) if ranges else []
-        replies = await self.locator.ask(dict.fromkeys(names, InspectFiles()))
+        replies = await self.locator.query_members(dict.fromkeys(names, InspectFiles()))
         scan.inspected = {name: reply.store_epoch for name, reply in sorted(replies.items())}
-        if may_reuse and self._verified.covers(scan.verifies, scan.inspected):
+        if may_reuse and self._verified_placement.covers(scan.placement_digest, scan.inspected):
             ranges = []
-            scan.verifies = b""
+            scan.placement_digest = b""
         scan.ranges = ranges
 
     async def _scan_page(self, scan: InventoryPass, ranges: list[tuple[bytes, str, bytes]]) -> None:
@@ -307,7 +322,7 @@ class Inventory(Task):
     ) -> tuple[list[FileRef], list[FileRef], bytes | None]:
         """Return the damaged and the erasure-coded files of a page, and the next position."""
         view = self._records.engine.view()
-        check_chunk = HoldingsReader(self._repair).is_intact
+        check_chunk = HoldingsReader(self._repair).check_chunk
         page = read_page(view, table, bucket_id, start, self._repair.has_corrupt_records)
         references = [reference for _, row in page.rows for reference in row if reference.file.key]
         damaged_files = [
@@ -318,7 +333,7 @@ class Inventory(Task):
         return (
             damaged_files,
             [reference.file for reference in references if reference.is_coded],
-            page.following,
+            page.next_start,
         )
 
     def _add_findings(self, scan: InventoryPass, location: Location, table: str) -> None:
@@ -331,7 +346,7 @@ class Inventory(Task):
         is_known = location.is_complete or any(name in location.holdings for name in owners)
         if is_known and not any(holding.is_live for holding in location.holdings.values()):
             return
-        for shard_sets in location.spreads()[: FINDINGS_MAX - len(scan.findings)]:
+        for shard_sets in location.shard_combinations()[: FINDINGS_MAX - len(scan.findings)]:
             finding = PlacementFinding(
                 partition, bucket_id, location.is_coded, location.target, shard_sets
             )

@@ -12,11 +12,11 @@ from dynamo.kernel.redundancy.holdings import HoldingsReader
 from dynamo.kernel.redundancy.rules.shards import Location, Scheme
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.replica.fan_out import gather_replies
-from dynamo.kernel.replica.read_dependencies import is_given_up
+from dynamo.kernel.replica.read_dependencies import is_abandoned
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire.redundancy_messages import FileRef, HoldingsReply, InspectFiles
 
-ANSWER_S = 10.0
+REPLY_TIMEOUT_S = 10.0
 
 
 class CodedBuckets:
@@ -46,7 +46,7 @@ class Locator:
     node_state: NodeState
     coded: CodedBuckets = attrs.field(factory=CodedBuckets)
 
-    async def answer(self, op: InspectFiles) -> HoldingsReply:
+    async def handle_inspect(self, op: InspectFiles) -> HoldingsReply:
         """Report the local shards of the requested files, and queue missing chunks for repair."""
         if not op.files:
             return HoldingsReply(self.node_state.store_epoch, ())
@@ -54,17 +54,17 @@ class Locator:
         holdings = await self.repair.records.preloader.call(
             lambda: tuple(map(reader.read_holding, op.files))
         )
-        for digest in reader.absent:
+        for digest in reader.missing_chunks:
             self.repair.chunk_corrupt(digest, MissingChunks((digest,)))
         return HoldingsReply(self.node_state.store_epoch, holdings)
 
-    async def ask(
-        self, requests: Mapping[str, InspectFiles], seconds: float = ANSWER_S
+    async def query_members(
+        self, requests: Mapping[str, InspectFiles], timeout_s: float = REPLY_TIMEOUT_S
     ) -> dict[str, HoldingsReply]:
         """Send each running member its request, and return the replies that arrive in time."""
         view = self.view
         calls = {n: view.replica(n).call(op) for n, op in requests.items() if view.is_healthy(n)}
-        replies, _ = await gather_replies(self.repair.clock, calls, seconds)
+        replies, _ = await gather_replies(self.repair.clock, calls, timeout_s)
         return {
             name: reply
             for name, reply in replies.items()
@@ -72,7 +72,7 @@ class Locator:
         }
 
     async def find_misplaced(
-        self, files: Sequence[FileRef], timeout_s: float = ANSWER_S
+        self, files: Sequence[FileRef], timeout_s: float = REPLY_TIMEOUT_S
     ) -> tuple[list[FileRef], set[str]]:
         """Return the files that lack a fragment on an assigned member, and unresponsive members."""
         schemes = self.coded.schemes()
@@ -84,7 +84,7 @@ class Locator:
         requests = {
             name: InspectFiles(tuple(batch), False) for name, batch in files_by_member.items()
         }
-        replies = await self.ask(requests, timeout_s)
+        replies = await self.query_members(requests, timeout_s)
         misplaced_files = set[FileRef]()
         seen_shards = set[tuple[FileRef, int]]()
         for name, reply in replies.items():
@@ -98,7 +98,9 @@ class Locator:
             file for file in files if file in misplaced_files
         ], files_by_member.keys() - replies.keys()
 
-    async def locate(self, files: Sequence[FileRef], timeout_s: float = ANSWER_S) -> list[Location]:
+    async def locate(
+        self, files: Sequence[FileRef], timeout_s: float = REPLY_TIMEOUT_S
+    ) -> list[Location]:
         """Query all members for their shards of these files."""
         locations = await self._locate(files, timeout_s)
         # Recheck apparent losses: a file may have moved or been deleted between replies.
@@ -118,8 +120,10 @@ class Locator:
             return {}
         view = self.view
         names = list_members(self.view)
-        replies = await self.ask(dict.fromkeys(names, InspectFiles(tuple(files))), timeout_s)
-        is_complete = all(name in replies or is_given_up(view, name) for name in names)
+        replies = await self.query_members(
+            dict.fromkeys(names, InspectFiles(tuple(files))), timeout_s
+        )
+        is_complete = all(name in replies or is_abandoned(view, name) for name in names)
         schemes = self.coded.schemes()
         buckets = self.repair.records.buckets
         locations = {}

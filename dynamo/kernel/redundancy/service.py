@@ -17,16 +17,16 @@ from dynamo.kernel.redundancy.comparison import ReplicaComparison
 from dynamo.kernel.redundancy.inventory import FINDINGS_MAX, Inventory
 from dynamo.kernel.redundancy.locator import list_members
 from dynamo.kernel.redundancy.rules.survey import Survey
-from dynamo.kernel.replica.fan_out import ask_members
+from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.storage.disk.health import DiskHealth
 from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from dynamo.kernel.wire.redundancy_messages import InspectFiles, MemberReport, ReadRedundancy
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
-ANSWER_S = 2.5
+REPORT_TIMEOUT_S = 2.5
 """Timeout for a member's report."""
 
 HINTS_READ = 64
@@ -53,16 +53,16 @@ class Redundancy:
 
     def handlers(self) -> dict[type[AnyRequest], Handler]:
         return {
-            InspectFiles: lambda op: Deferred.fromCoroutine(self.locator.answer(op)),
-            ReadRedundancy: lambda op: Deferred.fromCoroutine(self._report(op)),
+            InspectFiles: lambda op: Deferred.fromCoroutine(self.locator.handle_inspect(op)),
+            ReadRedundancy: lambda op: Deferred.fromCoroutine(self._build_report(op)),
         }
 
     async def survey(self) -> Survey:
-        """Collect reports from all running members. Takes at most twice `ANSWER_S`."""
-        reports = await self._ask(list_members(self.view), ReadRedundancy())
+        """Collect reports from all running members. Takes at most twice `REPORT_TIMEOUT_S`."""
+        reports = await self._collect_reports(list_members(self.view), ReadRedundancy())
         stores = {name: report.store_epoch for name, report in reports.items()}
         reports = _expand_inspected(reports, stores)
-        epoch = self._epoch(reports)
+        epoch = self._compute_epoch(reports)
         first_survey = self.assess(reports)
         uncompared_members = {name for name, report in reports.items() if report.compared != epoch}
         recovering = {
@@ -73,8 +73,8 @@ class Redundancy:
             (True, first_survey.outdated),
             (False, sorted(uncompared_members.difference(first_survey.outdated))),
         )
-        for new_reports in await all_results(
-            self._ask(names, ReadRedundancy(is_outdated, epoch, peers, recovering))
+        for new_reports in await gather_results(
+            self._collect_reports(names, ReadRedundancy(is_outdated, epoch, peers, recovering))
             for is_outdated, names in groups
             if names
         ):
@@ -87,7 +87,7 @@ class Redundancy:
                 reports[name] = replace(report, behind={}, uncompared=all_partitions)
         return self.assess(reports)
 
-    def _epoch(self, reports: dict[str, MemberReport]) -> bytes:
+    def _compute_epoch(self, reports: dict[str, MemberReport]) -> bytes:
         """Return a value that changes whenever a hint may have been lost, or the owners change."""
         members = {
             name: (report.boot, report.ring, report.unstored_hints, bool(report.incomplete))
@@ -126,11 +126,13 @@ class Redundancy:
             availability=self.availability.assess(reports),
         )
 
-    async def _ask(self, names: Iterable[str], op: ReadRedundancy) -> dict[str, MemberReport]:
+    async def _collect_reports(
+        self, names: Iterable[str], op: ReadRedundancy
+    ) -> dict[str, MemberReport]:
         live_members = filter(self.view.is_healthy, names)
-        return (await ask_members(self.view, self._clock, live_members, op, ANSWER_S))[0]
+        return (await query_members(self.view, self._clock, live_members, op, REPORT_TIMEOUT_S))[0]
 
-    async def _report(self, op: ReadRedundancy) -> MemberReport:
+    async def _build_report(self, op: ReadRedundancy) -> MemberReport:
         view = self.view
         inventory = self.inventory
         records = self._records
@@ -142,8 +144,8 @@ class Redundancy:
         await inventory.refresh(op.is_outdated)
         targets = dict.fromkeys(filter(view.is_healthy, sorted(records.hints.counts)))
         hints = await records.preloader.call(partial(self._read_hints, targets)) if targets else {}
-        last_scan = inventory.last
-        unverified_reason = inventory.why_unverified()
+        last_scan = inventory.last_scan
+        unverified_reason = inventory.unverified_reason()
         if is_cut_short := len(last_scan.findings) >= FINDINGS_MAX:
             unverified_reason = "has too many degraded or moving files to report them all"
         inspected = last_scan.inspected if inventory.covers_placement and not is_cut_short else {}
@@ -151,7 +153,7 @@ class Redundancy:
             boot=self.locator.boot,
             ring=view.ring.version,
             unverified=unverified_reason,
-            is_failing=bool(self.disk.failing),
+            is_failing=bool(self.disk.recent_errors),
             incomplete=self._list_incomplete(),
             hints=hints,
             awaits=tuple(filter(self._may_have_missed_writes, list_members(view))),
@@ -159,7 +161,7 @@ class Redundancy:
             inspected_digest=_digest(inspected),
             findings=tuple(last_scan.findings),
             lost=tuple(last_scan.lost.values()),
-            unstored_hints=records.hints.unstored,
+            unstored_hints=records.hints.failed_stores,
             compared=comparison.epoch if op.epoch else comparison.finished_epoch,
             behind=comparison.behind,
             uncompared=comparison.uncompared,
@@ -172,7 +174,7 @@ class Redundancy:
         ring = self.view.ring
         by_target = {}
         for target in targets:
-            if rows := records.hints.batch(records.engine.view(), target, b"", HINTS_READ):
+            if rows := records.hints.read_batch(records.engine.view(), target, b"", HINTS_READ):
                 partitions = {ring.partition(hint.bucket_id, hint.key) for _, hint in rows}
                 by_target[target] = tuple(sorted(partitions)) if len(rows) < HINTS_READ else ()
         return by_target
@@ -181,7 +183,7 @@ class Redundancy:
         """Return True for a member that is down, and may have writes that this one lacks."""
         if self.view.is_healthy(name):
             return False
-        if self.comparison.may_lack_writes_of(name):
+        if self.comparison.may_have_missed_writes(name):
             return True
         peer = self.view.peers.by_name.get(name)
         return peer is None or peer.info is None or self._has_stranded_hints(name)
@@ -195,7 +197,7 @@ class Redundancy:
     def _list_incomplete(self) -> dict[int, tuple[int, ...]]:
         ring = self.view.ring
         buckets = self._records.buckets
-        if self.dependencies.node_state.has_all_data and not buckets.spreading:
+        if self.dependencies.node_state.has_all_data and not buckets.previous_copies:
             return {}
         by_copies = {
             copies: tuple(

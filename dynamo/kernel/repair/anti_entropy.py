@@ -22,12 +22,12 @@ from dynamo.errors import DynamoError
 from dynamo.kernel.background.moved_state import StateSources
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.repair.partition_sync import PartitionSync, RepairContext, RepairCounters
-from dynamo.kernel.replica.new_owners import NewOwners
+from dynamo.kernel.replica.new_owners import NewOwnerTracker
 from dynamo.kernel.ring.recovery import Pair
 from dynamo.kernel.wire.peer_messages import TreeRoots
 from dynamo.kernel.wire.protocol import BUCKET_RANGES
 from dynamo.log import make_logger
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
 BATCH = 256
 """Partitions in one request."""
@@ -35,7 +35,7 @@ BATCH = 256
 DIVERGENCES_MAX = 512
 """Comparison pauses while this many partitions await repair."""
 
-AT_ONCE = 8
+REPAIRS_AT_ONCE = 8
 """Partitions that are repaired in the same step."""
 
 RETRY_S = 5.0
@@ -54,15 +54,15 @@ Batch = tuple[int, list[int]]
 class PeerSchedule:
     """The anti-entropy schedule for one peer, in monotonic seconds."""
 
-    due: float
+    due_at: float
 
-    held_until: float = 0.0
+    retry_at: float = 0.0
     """The end of the backoff after a failed request."""
 
-    again: bool = False
+    is_incomplete: bool = False
     """True if some partitions could not be compared, so the next round starts early."""
 
-    left: deque[Batch] = attrs.field(factory=deque)
+    batches: deque[Batch] = attrs.field(factory=deque)
     """The remaining batches of the current round."""
 
 
@@ -79,21 +79,21 @@ class AntiEntropy(Task):
     idle_s: float
     clock: IReactorTime
     rng: Random
-    new_owners: NewOwners
+    new_owners: NewOwnerTracker
     sources: StateSources
     """Fetches feature state when a higher replication factor gives this node more keys."""
 
-    _rounds: dict[str, PeerSchedule] = attrs.field(factory=dict)
-    _found: deque[PartitionSync] = attrs.field(factory=deque)
+    _schedules: dict[str, PeerSchedule] = attrs.field(factory=dict)
+    _pending_syncs: deque[PartitionSync] = attrs.field(factory=deque)
     """The partitions that await repair."""
 
     _ring: tuple[str, object] = ("", None)
-    """The ring version and replication factors for which `_rounds` and `_shared` are valid."""
+    """The ring version and replication factors for which `_schedules` and `_shared` are valid."""
 
     _shared: dict[int, dict[str, list[int]]] = attrs.field(factory=dict)
     """The shared partitions, by replication factor and peer."""
 
-    _written: int = -1
+    _last_commit_count: int = -1
     """The commit count at the last step, used to detect an idle node."""
 
     _failures: dict[tuple[str, int | None], str] = attrs.field(factory=dict)
@@ -108,59 +108,66 @@ class AntiEntropy(Task):
 
     async def step(self) -> bool:
         buckets = self.context.records.buckets
-        has_state = not buckets.spreading or await self._take_state()
+        has_state = not buckets.previous_copies or await self._copy_state()
         if await self._repair_or_compare():
             return True
-        if buckets.spreading and has_state:
+        if buckets.previous_copies and has_state:
             await self.new_owners.settle()
         return False
 
-    def why_failing(self) -> str:
+    def failure_reason(self) -> str:
         return next(iter(self._failures.values()), "")
 
-    async def _take_state(self) -> bool:
+    async def _copy_state(self) -> bool:
         """Copy the `MovedState` of all members that are up. Return False if one has failed."""
         view = self.context.view
         peers = [m.name for m in view.ring.members if m.name != view.name]
-        return not await self.sources.take(filter(view.is_healthy, peers))
+        return not await self.sources.copy_state(filter(view.is_healthy, peers))
 
     async def _repair_or_compare(self) -> bool:
         now = self.clock.seconds()
         self._update_peers(now)
         if not self.context.records.merkle_index.is_complete:
             return False
-        ready_syncs = [sync for sync in self._found if sync.ready_at <= now][:AT_ONCE]
+        ready_syncs = [sync for sync in self._pending_syncs if sync.ready_at <= now][
+            :REPAIRS_AT_ONCE
+        ]
         if ready_syncs:
             repaired_before = self.counters.repaired
-            await all_results(self._repair_partition(sync, now) for sync in ready_syncs)
+            await gather_results(self._repair_partition(sync, now) for sync in ready_syncs)
             if self.counters.repaired > repaired_before:
                 self._failures.clear()
             return True
-        peer = self._next(now)
+        peer = self._select_peer(now)
         if peer is None:
             return False
-        await self._compare(peer, now)
+        await self._compare_batch(peer, now)
         return True
 
     def member_appeared(self, peer: str) -> None:
         """Schedule an immediate round with a peer that has come up."""
-        schedule = self._rounds.get(peer)
+        schedule = self._schedules.get(peer)
         if schedule is not None:
-            schedule.due = min(schedule.due, self.clock.seconds())
-            schedule.held_until = 0.0
+            schedule.due_at = min(schedule.due_at, self.clock.seconds())
+            schedule.retry_at = 0.0
 
     def hurry(self) -> None:
-        for peer in self._rounds:
+        for peer in self._schedules:
             self.member_appeared(peer)
 
     def request_repair(self, pair: Pair) -> bool:
         """Queue a partition for immediate repair. Return False if hints or a backlog prevent it."""
         partition, peer, copies = pair
         view = self.context.view
-        if any(map(view.is_healthy, view.hint_holders())) or len(self._found) >= DIVERGENCES_MAX:
+        if (
+            any(map(view.is_healthy, view.hint_holders()))
+            or len(self._pending_syncs) >= DIVERGENCES_MAX
+        ):
             return False
-        if all((sync.partition, sync.peer, sync.copies) != pair for sync in self._found):
-            self._found.append(PartitionSync(self.context, peer, copies, partition, pace=self))
+        if all((sync.partition, sync.peer, sync.copies) != pair for sync in self._pending_syncs):
+            self._pending_syncs.append(
+                PartitionSync(self.context, peer, copies, partition, pace=self)
+            )
             self.wake()
         return True
 
@@ -179,30 +186,32 @@ class AntiEntropy(Task):
             return
         if view.ring.version != self._ring[0]:
             self._shared.clear()
-            self._rounds = {}
+            self._schedules = {}
         self._ring = (view.ring.version, copy_counts)
         self._failures.clear()
         peers = {peer for copies in copy_counts for peer in self.shared_partitions(copies)}
-        for name in sorted(peers - {*self._rounds}):
-            self._rounds[name] = PeerSchedule(now)
-        self._found = deque(sync for sync in self._found if sync.peer in self._rounds)
+        for name in sorted(peers - {*self._schedules}):
+            self._schedules[name] = PeerSchedule(now)
+        self._pending_syncs = deque(
+            sync for sync in self._pending_syncs if sync.peer in self._schedules
+        )
 
-    def _next(self, now: float) -> str | None:
+    def _select_peer(self, now: float) -> str | None:
         """Return the peer to compare with now, or None. Begin a round if one is due."""
         commits = self.context.records.committer.commits
-        is_idle = commits == self._written
-        self._written = commits
-        if len(self._found) >= DIVERGENCES_MAX:
+        is_idle = commits == self._last_commit_count
+        self._last_commit_count = commits
+        if len(self._pending_syncs) >= DIVERGENCES_MAX:
             return None
-        for peer, schedule in self._rounds.items():
-            if schedule.held_until > now or not self.context.view.is_healthy(peer):
+        for peer, schedule in self._schedules.items():
+            if schedule.retry_at > now or not self.context.view.is_healthy(peer):
                 continue
-            if schedule.left:
+            if schedule.batches:
                 return peer
             lead_s = self.interval / 2 if is_idle else 0.0
-            if now >= schedule.due - lead_s and not self._awaits_hints(peer, schedule, now):
-                self._begin(peer, schedule, now)
-                if schedule.left:
+            if now >= schedule.due_at - lead_s and not self._awaits_hints(peer, schedule, now):
+                self._begin_round(peer, schedule, now)
+                if schedule.batches:
                     return peer
         return None
 
@@ -211,17 +220,17 @@ class AntiEntropy(Task):
         hint_count = self.context.records.hints.counts.get(peer)
         if not hint_count and peer not in self.context.view.hint_holders():
             return False
-        return now < schedule.due + self.interval and not self.is_hurried()
+        return now < schedule.due_at + self.interval and not self.is_hurried()
 
-    def _begin(self, peer: str, schedule: PeerSchedule, now: float) -> None:
+    def _begin_round(self, peer: str, schedule: PeerSchedule, now: float) -> None:
         """Start a round by listing the partitions to compare with `peer`."""
-        schedule.again = False
-        schedule.due = now + self.interval * (1 - JITTER * self.rng.random())
-        if not self.context.are_trees_current():
-            schedule.due = now
+        schedule.is_incomplete = False
+        schedule.due_at = now + self.interval * (1 - JITTER * self.rng.random())
+        if not self.context.check_trees_current():
+            schedule.due_at = now
             return
         queued_partitions = {
-            (sync.copies, sync.partition) for sync in self._found if sync.peer == peer
+            (sync.copies, sync.partition) for sync in self._pending_syncs if sync.peer == peer
         }
         for copies in self.context.copy_counts():
             partitions = [
@@ -234,7 +243,7 @@ class AntiEntropy(Task):
                 )
             ]
             batches = [partitions[i : i + BATCH] for i in range(0, len(partitions), BATCH)]
-            schedule.left.extend((copies, batch) for batch in batches)
+            schedule.batches.extend((copies, batch) for batch in batches)
 
     def shared_partitions(self, copies: int) -> dict[str, list[int]]:
         """Return, for each peer, the partitions that this node owns together with it."""
@@ -250,16 +259,16 @@ class AntiEntropy(Task):
         """Return True if this node, rather than the peer, initiates the partition's comparison."""
         return (partition % 2 == 0) == (self.context.view.name < peer)
 
-    async def _compare(self, peer: str, now: float) -> None:
+    async def _compare_batch(self, peer: str, now: float) -> None:
         """Compare the next batch of roots with those of a peer."""
-        schedule = self._rounds[peer]
-        copies, partitions = schedule.left.popleft()
+        schedule = self._schedules[peer]
+        copies, partitions = schedule.batches.popleft()
         try:
-            matches = await self._roots(peer, copies, partitions)
+            matches = await self._compare_roots(peer, copies, partitions)
         except DynamoError as error:
             log.debug("Partitions could not be compared with {peer}: {why}", peer=peer, why=error)
-            schedule.left.appendleft((copies, partitions))
-            schedule.held_until = now + RETRY_S
+            schedule.batches.appendleft((copies, partitions))
+            schedule.retry_at = now + RETRY_S
             self._failures[peer, None] = f"Replicas cannot be compared with {peer}: {error}"
             return
         self._failures.pop((peer, None), None)
@@ -267,14 +276,16 @@ class AntiEntropy(Task):
             if is_equal:
                 self._failures.pop((peer, partition), None)
             if is_equal is None:
-                schedule.again = True
+                schedule.is_incomplete = True
             elif not is_equal:
-                self._found.append(PartitionSync(self.context, peer, copies, partition, pace=self))
-        if schedule.again and not schedule.left:
-            schedule.due = now
-            schedule.held_until = now + RETRY_S
+                self._pending_syncs.append(
+                    PartitionSync(self.context, peer, copies, partition, pace=self)
+                )
+        if schedule.is_incomplete and not schedule.batches:
+            schedule.due_at = now
+            schedule.retry_at = now + RETRY_S
 
-    async def _roots(
+    async def _compare_roots(
         self, peer: str, copies: int, partitions: list[int], unrepaired: int = 0
     ) -> dict[int, bool | None]:
         """Return whether each partition's Merkle roots match, or None if a tree is not ready.
@@ -294,7 +305,7 @@ class AntiEntropy(Task):
             basis=basis,
             unrepaired=unrepaired,
         )
-        roots = (await self.context.ask_roots(peer, op)).roots
+        roots = (await self.context.fetch_roots(peer, op)).roots
         matches: dict[int, bool | None] = {}
         for partition, peer_root in zip(partitions, roots, strict=True):
             # Writes may have changed the root while the request was in flight.
@@ -312,11 +323,11 @@ class AntiEntropy(Task):
     async def _repair_partition(self, sync: PartitionSync, now: float) -> None:
         """Run one step of a partition's repair, and compare it again after the last step."""
         try:
-            if sync.peer not in self._rounds or not self.context.view.is_healthy(sync.peer):
+            if sync.peer not in self._schedules or not self.context.view.is_healthy(sync.peer):
                 self._abort_repair(sync, now)
             elif await sync.step(now):
-                self._forget(sync)
-                await self._check(sync)
+                self._dequeue_sync(sync)
+                await self._verify_repair(sync)
                 self._failures.pop((sync.peer, sync.partition), None)
         except DynamoError as error:
             log.debug(
@@ -333,10 +344,10 @@ class AntiEntropy(Task):
             reason = f"A partition cannot be repaired with {sync.peer}: {error}"
             self._failures[sync.peer, sync.partition] = reason
 
-    async def _check(self, sync: PartitionSync) -> None:
+    async def _verify_repair(self, sync: PartitionSync) -> None:
         """Compare a repaired partition again, and record the keys that could not be repaired."""
         lost_count = 0 if sync.may_succeed else sync.failed
-        matches = await self._roots(sync.peer, sync.copies, [sync.partition], lost_count)
+        matches = await self._compare_roots(sync.peer, sync.copies, [sync.partition], lost_count)
         if matches[sync.partition] is False and sync.failed:
             pair = (sync.partition, sync.peer, sync.copies)
             history = self.context.trees.exchanges
@@ -344,15 +355,15 @@ class AntiEntropy(Task):
 
     def _abort_repair(self, sync: PartitionSync, now: float) -> None:
         """Abort a partition's repair and schedule an early round with its peer."""
-        self._forget(sync)
-        schedule = self._rounds.get(sync.peer)
+        self._dequeue_sync(sync)
+        schedule = self._schedules.get(sync.peer)
         if schedule is not None:
-            schedule.due = min(schedule.due, now)
-            schedule.held_until = now + RETRY_S
+            schedule.due_at = min(schedule.due_at, now)
+            schedule.retry_at = now + RETRY_S
 
-    def _forget(self, sync: PartitionSync) -> None:
-        if sync in self._found:
-            self._found.remove(sync)
+    def _dequeue_sync(self, sync: PartitionSync) -> None:
+        if sync in self._pending_syncs:
+            self._pending_syncs.remove(sync)
 
     def iter_reports(self) -> Iterator[dict[str, Any]]:
         """Yield the entry of `GET /v1/repair` for each owned partition.

@@ -10,11 +10,11 @@ import attrs
 from dynamo.errors import DynamoError
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
-from dynamo.kernel.model.isolated_writes import CLOCKS_MS
+from dynamo.kernel.model.isolated_writes import CLOCK_SKEW_MS
 from dynamo.kernel.repair.bucket_expiry import BucketExpiry
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
-from dynamo.kernel.storage.records.purge import forget_bucket
+from dynamo.kernel.storage.records.purge import purge_bucket_records
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.log import make_logger
 
@@ -29,7 +29,7 @@ class DeletedBucket(NamedTuple):
 
     name: str
     bucket_id: bytes
-    moment: int
+    barrier: int
     """A `WorkInFlight` barrier. Requests that began before it may still write to the bucket."""
 
     generation: int
@@ -55,70 +55,72 @@ class BucketCleanup(Task):
     isolated: IsolatedFiles
     expiry: BucketExpiry
     freed: int = 0
-    _seen: dict[bytes, int] = attrs.field(factory=dict)
+    _queued_generations: dict[bytes, int] = attrs.field(factory=dict)
     """For each bucket id that was queued, its retained generation, or 0 if it is purged."""
 
-    _waiting: deque[DeletedBucket] = attrs.field(factory=deque)
-    _searched: bytes | None = b""
-    """The scan cursor in the first bucket of `_waiting`, or None if its scan is complete."""
+    _queue: deque[DeletedBucket] = attrs.field(factory=deque)
+    _scan_cursor: bytes | None = b""
+    """The scan cursor in the first bucket of `_queue`, or None if its scan is complete."""
 
-    _put_off: int = 0
+    _postponed_count: int = 0
     """The number of consecutive generations that were postponed."""
 
     _failures: dict[bytes, tuple[bytes, str]] = attrs.field(factory=dict)
     """By bucket id, where and why a search failed, until a later one has passed that key."""
 
-    def why_failing(self) -> str:
-        return next((reason for _, reason in self._failures.values()), self.expiry.why_failed)
+    def failure_reason(self) -> str:
+        return next((reason for _, reason in self._failures.values()), self.expiry.failure_reason)
 
     def progress(self) -> tuple[int, int]:
         """Return the numbers of freed and remaining bucket generations."""
-        return self.freed, sum(bucket.is_purged for bucket in self._waiting)
+        return self.freed, sum(bucket.is_purged for bucket in self._queue)
 
     async def step(self) -> bool:
-        return await self._clean() or await self.expiry.step()
+        return await self._clean_next() or await self.expiry.step()
 
-    async def _clean(self) -> bool:
-        if not self._waiting:
+    async def _clean_next(self) -> bool:
+        if not self._queue:
             self._find_deleted()
-        if not self._waiting or not self.records.in_flight.has_passed(self._waiting[0].moment):
+        if not self._queue or not self.records.in_flight.has_passed(self._queue[0].barrier):
             return False
-        bucket = self._waiting[0]
-        if self._searched is not None:
-            return await self._search(bucket)
-        if not bucket.is_purged or bucket.bucket_id not in self.records.buckets.gone:
-            self._advance()
+        bucket = self._queue[0]
+        if self._scan_cursor is not None:
+            return await self._move_isolated_files(bucket)
+        if not bucket.is_purged or bucket.bucket_id not in self.records.buckets.purged:
+            self._advance_queue()
             return True
         view = self.isolated.view
         emptied_ms = self.records.buckets.get(bucket.name).emptied_ms
         peers = [member.name for member in view.ring.members if member.name != view.name]
-        since_stamp = (emptied_ms + CLOCKS_MS) << LOGICAL_BITS
-        if await forget_bucket(self.records, bucket.bucket_id, since=since_stamp, others=peers):
+        since_stamp = (emptied_ms + CLOCK_SKEW_MS) << LOGICAL_BITS
+        if await purge_bucket_records(
+            self.records, bucket.bucket_id, since_stamp=since_stamp, other_nodes=peers
+        ):
             self.expiry.shortage.reset()
         else:
             row = SCANNED + bucket.bucket_id
             if self.records.engine.view().get("meta", row) is not None:
                 await self.records.submit(lambda txn, _: txn.delete("meta", row), frees_space=True)
             await self.records.buckets.end_cleanup(bucket.bucket_id)
-            self._advance()
+            self._advance_queue()
             self.freed += 1
         return True
 
-    def _advance(self) -> None:
-        self._waiting.popleft()
-        self._searched = b""
-        self._put_off = 0
+    def _advance_queue(self) -> None:
+        self._queue.popleft()
+        self._scan_cursor = b""
+        self._postponed_count = 0
 
-    async def _search(self, bucket: DeletedBucket) -> bool:
+    async def _move_isolated_files(self, bucket: DeletedBucket) -> bool:
         """Move a batch of isolated files to the current bucket. Return True if work remains."""
-        with self.records.in_flight.work():
+        with self.records.in_flight.track():
             try:
-                cursor = self._searched or b""
-                self._searched = await self.isolated.save_some(bucket.bucket_id, cursor, self)
+                cursor = self._scan_cursor or b""
+                self._scan_cursor = await self.isolated.save_batch(bucket.bucket_id, cursor, self)
                 failed_at, _ = self._failures.get(bucket.bucket_id, (b"", ""))
-                if self._searched is None or self._searched > failed_at:
+                if self._scan_cursor is None or self._scan_cursor > failed_at:
                     self._failures.pop(bucket.bucket_id, None)
-                if cursor and self._searched is None and not bucket.is_purged:
+                if cursor and self._scan_cursor is None and not bucket.is_purged:
                     fact = SCANNED + bucket.bucket_id, b"%d" % bucket.generation
                     await self.records.submit(
                         lambda txn, _: write_fact(txn, *fact), frees_space=True
@@ -133,35 +135,35 @@ class BucketCleanup(Task):
                     name=bucket.name,
                     why=error,
                 )
-        self._waiting.rotate(-1)
-        self._searched = b""
-        self._put_off += 1
-        if self._put_off < len(self._waiting):
+        self._queue.rotate(-1)
+        self._scan_cursor = b""
+        self._postponed_count += 1
+        if self._postponed_count < len(self._queue):
             return True
-        self._put_off = 0
+        self._postponed_count = 0
         self._find_deleted()  # A postponed generation must not block later purges.
         return False
 
     def _find_deleted(self) -> None:
         table = self.records.buckets
         barrier = 0
-        self._seen = {
+        self._queued_generations = {
             bucket_id: generation
-            for bucket_id, generation in self._seen.items()
-            if bucket_id in table.gone.uncleaned or bucket_id in table.retained
+            for bucket_id, generation in self._queued_generations.items()
+            if bucket_id in table.purged.uncleaned or bucket_id in table.retained
         }
-        candidates = [(bucket_id, name, 0) for bucket_id, name in table.gone.uncleaned.items()]
+        candidates = [(bucket_id, name, 0) for bucket_id, name in table.purged.uncleaned.items()]
         candidates += [
             (bucket_id, retained.bucket.name, retained.generation)
             for bucket_id, retained in table.retained.items()
         ]
         for bucket_id, name, generation in candidates:
-            if self._seen.get(bucket_id) != generation:
-                self._seen[bucket_id] = generation
+            if self._queued_generations.get(bucket_id) != generation:
+                self._queued_generations[bucket_id] = generation
                 scanned_generation = read_optional_fact(
                     self.records.engine.view(), SCANNED + bucket_id
                 )
                 if scanned_generation == b"%d" % generation:
                     continue
                 barrier = barrier or self.records.in_flight.advance_epoch()
-                self._waiting.append(DeletedBucket(name, bucket_id, barrier, generation))
+                self._queue.append(DeletedBucket(name, bucket_id, barrier, generation))

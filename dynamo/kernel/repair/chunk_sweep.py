@@ -35,21 +35,21 @@ FILE_BYTES = 1 << 20
 log = make_logger()
 
 
-class Comparison(NamedTuple):
+class DirectoryDiff(NamedTuple):
     """The differences between a directory and its references. Writes may have outdated them."""
 
     referenced: int
-    absent: list[bytes]
+    missing_chunks: list[bytes]
     orphans: list[bytes]
 
 
-async def compare_directory(records: RecordStore, folder: int, task: Task) -> Comparison:
+async def compare_directory(records: RecordStore, folder: int, task: Task) -> DirectoryDiff:
     """Compare a directory with the references. Quarantined chunks are verified again."""
     on_disk = set[bytes]()
     with suppress(StorageFault):  # Repair reads each chunk, and distinguishes errors from absence.
-        on_disk.update(await records.chunks.names(folder))
+        on_disk.update(await records.chunks.list_digests(folder))
     if folder == IN_QUARANTINE:
-        referenced_chunks = on_disk.difference(await records.unreferenced(list(on_disk)))
+        referenced_chunks = on_disk.difference(await records.find_unreferenced(list(on_disk)))
         for digest in sorted(referenced_chunks):
             await task.throttle()
             try:
@@ -61,10 +61,14 @@ async def compare_directory(records: RecordStore, folder: int, task: Task) -> Co
         referenced_chunks = await records.preloader.call(
             lambda: {digest for digest, _ in records.engine.view().scan("refs", *span)}
         )
-    orphans = [digest for digest in on_disk - referenced_chunks if not records.uses.is_used(digest)]
+    orphans = [
+        digest for digest in on_disk - referenced_chunks if not records.pins.is_pinned(digest)
+    ]
     if orphans and set_aside.has_rows(records.engine.view()):
         orphans = await records.preloader.call(partial(_without_set_aside, records, orphans))
-    return Comparison(len(referenced_chunks), sorted(referenced_chunks - on_disk), sorted(orphans))
+    return DirectoryDiff(
+        len(referenced_chunks), sorted(referenced_chunks - on_disk), sorted(orphans)
+    )
 
 
 def _without_set_aside(records: RecordStore, digests: list[bytes]) -> list[bytes]:
@@ -80,7 +84,7 @@ class ChunkSweep(Task):
     not pause if the byte counts are unknown, the disk is full, or an operator hurries it.
 
     References are recounted before orphans are deleted, because a row may have been lost. While the
-    store `is_doubted`, a pass is an *audit*: it waits for disk recovery, fetches missing chunks,
+    store `needs_audit`, a pass is an *audit*: it waits for disk recovery, fetches missing chunks,
     and moves orphans to `unclaimed/`, because they may belong to lost records.
     """
 
@@ -94,11 +98,11 @@ class ChunkSweep(Task):
     suspects: set[int] = attrs.field(factory=set)
     """The directories that probably have orphans. They are visited without a pause."""
 
-    _left: list[int] = attrs.field(factory=list)
+    _remaining_folders: list[int] = attrs.field(factory=list)
     """The remaining directories of this pass."""
 
     _is_audit: bool = False
-    _logged: int = 0
+    _logged_count: int = 0
     _resumes_at: float | None = -inf
     """The end of the current pause, if there is one."""
 
@@ -111,34 +115,34 @@ class ChunkSweep(Task):
     """None without a recent recount. False if it hit a corrupt row, which may need any chunk."""
 
     _orphans: list[bytes] = attrs.field(factory=list)
-    _absent: list[bytes] = attrs.field(factory=list)
+    _missing_chunks: list[bytes] = attrs.field(factory=list)
 
     def hurry(self) -> None:
-        self.records.uses.hurry()
+        self.records.pins.shorten_timeouts()
         self._resumes_at = -inf
-        if self._left:
-            self.suspects.update(set(range(IN_QUARANTINE, 256)).difference(self._left))
+        if self._remaining_folders:
+            self.suspects.update(set(range(IN_QUARANTINE, 256)).difference(self._remaining_folders))
 
     async def step(self) -> bool:
         records = self.records
-        if await records.reference_jobs.release_left():
+        if await records.reference_jobs.release_leftover():
             return True
         if self._are_counts_exact is None and (self._needs_recount or self._orphans):
             await self._continue_recount()
-        elif records.uses.evicted:  # The chunks of a running upload would look like orphans.
+        elif records.pins.evicted:  # The chunks of a running upload would look like orphans.
             self.suspects.update(range(256))
             return False
-        elif records.chunks.is_doubted and not self._is_audit:
+        elif records.chunks.needs_audit and not self._is_audit:
             if not self.repair.view.joined or records.engine.view().get("meta", REFILL):
                 return False
             self._begin_pass()
         elif self._orphans:
             await self._remove_orphans()
-        elif self._absent:
-            await self.repair.fetch_now(self._absent[-BATCH:])
-            del self._absent[-BATCH:]
+        elif self._missing_chunks:
+            await self.repair.fetch_now(self._missing_chunks[-BATCH:])
+            del self._missing_chunks[-BATCH:]
         elif self.suspects:
-            await self._visit(folder := min(self.suspects))
+            await self._scan_folder(folder := min(self.suspects))
             self.suspects.discard(folder)
         else:
             return await self._continue_pass()
@@ -146,9 +150,11 @@ class ChunkSweep(Task):
 
     def _begin_pass(self) -> None:
         chunks = self.records.chunks
-        self._left = [((chunks.next_count() or 0) + offset) % 256 for offset in range(256)]
+        self._remaining_folders = [
+            ((chunks.next_count() or 0) + offset) % 256 for offset in range(256)
+        ]
         self.suspects.add(IN_QUARANTINE)
-        self._is_audit = chunks.is_doubted
+        self._is_audit = chunks.needs_audit
         self._resumes_at = None
         # If a single directory exceeds the budget, the pass begins with a pause.
         self._budget = FILES_AT_ONCE - chunks.bytes_used() // FILE_BYTES // 256
@@ -156,19 +162,19 @@ class ChunkSweep(Task):
 
     async def _continue_pass(self) -> bool:
         now = self.repair.clock.seconds()
-        if self._left and (self._budget > 0 or await self._is_urgent()):
-            await self.records.chunks.count(self._left[0])
-            self._budget -= await self._visit(self._left[0])
-            del self._left[0]
+        if self._remaining_folders and (self._budget > 0 or await self._is_urgent()):
+            await self.records.chunks.count(self._remaining_folders[0])
+            self._budget -= await self._scan_folder(self._remaining_folders[0])
+            del self._remaining_folders[0]
             self._resumes_at = None
             return True
         self._end_run()
         if self._resumes_at is None:
-            self._resumes_at = now + (PAUSE_S if self._left else BETWEEN_PASSES_S)
+            self._resumes_at = now + (PAUSE_S if self._remaining_folders else BETWEEN_PASSES_S)
         if now < self._resumes_at:
             return False
         self._budget = FILES_AT_ONCE
-        if not self._left:
+        if not self._remaining_folders:
             self._begin_pass()
         return True
 
@@ -178,22 +184,24 @@ class ChunkSweep(Task):
         free_bytes = await self.records.preloader.call(self.records.chunks.free_bytes)
         return free_bytes is not None and free_bytes < FILE_BYTES
 
-    async def _visit(self, folder: int) -> int:
+    async def _scan_folder(self, folder: int) -> int:
         referenced_count, missing_chunks, self._orphans = await compare_directory(
             self.records, folder, self
         )
-        self._absent = missing_chunks if self._is_audit else []
+        self._missing_chunks = missing_chunks if self._is_audit else []
         return referenced_count
 
     async def _remove_orphans(self) -> None:
-        orphans = await self.records.unreferenced(self._orphans)
+        orphans = await self.records.find_unreferenced(self._orphans)
         self._orphans = []
         if self._is_audit or self._are_counts_exact:
-            await self.records.discard(orphans, dict.fromkeys(orphans if self._is_audit else (), 0))
+            await self.records.discard_chunks(
+                orphans, dict.fromkeys(orphans if self._is_audit else (), 0)
+            )
             self.removed += len(orphans)
 
     def _end_run(self) -> None:
-        if (count := self.removed - self._logged) and self._is_audit:
+        if (count := self.removed - self._logged_count) and self._is_audit:
             log.warn(
                 "No record references {n} chunks, so they were moved to "
                 "chunks/unclaimed. They are moved back if a store that needs them is restored.",
@@ -201,19 +209,19 @@ class ChunkSweep(Task):
             )
         elif count:
             log.info("Removed {n} chunks that unfinished writes had left on the disk", n=count)
-        self._logged = self.removed
+        self._logged_count = self.removed
         self._are_counts_exact = None
         self._needs_recount = False
         if self._is_audit:
-            self._is_audit = self.records.chunks.is_doubted = False
+            self._is_audit = self.records.chunks.needs_audit = False
 
     async def _continue_recount(self) -> None:
         recount = self._recount = self._recount or Recount(self.records.engine)
         try:
             await self.records.committer.between_commits(recount.take_snapshot)
             if not await self.records.preloader.call(recount.step):
-                await self.records.discard(list(recount.surplus), recount.surplus)
-                await self.records.submit(recount.correct, frees_space=True)
+                await self.records.discard_chunks(list(recount.surplus), recount.surplus)
+                await self.records.submit(recount.apply_corrections, frees_space=True)
         except Corrupt:
             self._are_counts_exact = False
             log.debug("A record is still corrupt, so references are counted later")

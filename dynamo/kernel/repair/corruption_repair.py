@@ -5,7 +5,7 @@ owners, which intersects every write quorum. As in a read, an owner's reply coun
 members with hints for it have replied too.
 
 An owner is not awaited if its replica is corrupt, if it is down and being removed, or if it has
-itself been waiting for this node for `MUTUAL_S`. Shorter mutual waits are normal after a restart.
+itself been waiting for this node for `MUTUAL_WAIT_S`. Shorter mutual waits are normal after a restart.
 
 Local reads of a record fail until it is repaired. If no owner has it, it stays corrupt until a
 client overwrites or deletes it. Each attempt first reads the device, which may only have misread
@@ -25,13 +25,13 @@ from dynamo.bounds import BoundedMap
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, StorageFault
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.coordinator.quorum_options import Defaults
-from dynamo.kernel.events import Tell, copies_repaired
+from dynamo.kernel.events import Notify, copies_repaired
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.metrics import Metrics
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.quorum.counting import ReadTally, majority
-from dynamo.kernel.replica.fan_out import ask_members
-from dynamo.kernel.replica.read_dependencies import is_given_up
+from dynamo.kernel.replica.fan_out import query_members
+from dynamo.kernel.replica.read_dependencies import is_abandoned
 from dynamo.kernel.replica.transfer import fetch_chunk, other_members, send_surviving_chunks
 from dynamo.kernel.storage.records import chunk_references, verdicts
 from dynamo.kernel.storage.records.record_store import RecordStore
@@ -40,19 +40,19 @@ from dynamo.kernel.storage.state.known_damage import ChunkFault, KnownDamage
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
 from dynamo.runtime.byte_source import LARGE_READ
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
 BATCH = 16
-WAITING_MAX = 10_000
+QUEUE_MAX = 10_000
 """Maximum length of each repair queue. The next scrub finds any damage that did not fit."""
 
-PATIENCE_S = 2.0
+REPLY_TIMEOUT_S = 2.0
 """Timeout for one member's reply, in seconds."""
 
-MUTUAL_S = 10.0
+MUTUAL_WAIT_S = 10.0
 """Seconds after which an owner that is waiting for this node is no longer awaited."""
 
-GIVEN_UP_S = 60.0
+UNRECOVERABLE_RETRY_S = 60.0
 """Seconds before the repair of an unrecoverable record is retried."""
 
 log = make_logger()
@@ -64,7 +64,7 @@ class ChunkRebuilder(Protocol):
     def chunk_lost(self, digest: bytes) -> None:
         """Handle a chunk that no other node could supply. May be called repeatedly."""
 
-    def look_at(self, bucket_id: bytes, row: bytes) -> None:
+    def schedule_repair(self, bucket_id: bytes, row: bytes) -> None:
         """Schedule the repair of a corrupt fragment row."""
 
 
@@ -81,10 +81,10 @@ class CorruptionRepair(Task):
     clock: IReactorTime
     defaults: Defaults
     metrics: Metrics
-    tell: Tell
+    notify: Notify
     rebuilders: list[ChunkRebuilder] = attrs.field(factory=list)
     repaired: int = 0
-    found: int = 0
+    damage_count: int = 0
     """Incremented whenever new damage is reported."""
 
     vanished: int = 0
@@ -100,9 +100,7 @@ class CorruptionRepair(Task):
     """The value of `repaired` at `_busy_since`."""
 
     _bad_records: dict[RecordId, None] = attrs.field(factory=dict)
-    _unrecoverable: BoundedMap[RecordId, float] = attrs.field(
-        factory=lambda: BoundedMap(WAITING_MAX)
-    )
+    _unrecoverable: BoundedMap[RecordId, float] = attrs.field(factory=lambda: BoundedMap(QUEUE_MAX))
     """The retry time of each record that no owner could supply."""
 
     _mutual_since: dict[RecordId, float] = attrs.field(factory=dict)
@@ -112,22 +110,22 @@ class CorruptionRepair(Task):
     _failed_again: set[bytes] = attrs.field(factory=set)
     """Queued chunks with a failed read during this step, which may have followed their repair."""
 
-    _untried: int = 0
+    _untried_count: int = 0
     """The number of queued repairs up to the newest one. The task stays busy until it has attempted
     them, so that permanent damage does not delay new repairs."""
 
     _rows: RowRepair = attrs.field(init=False)
-    _stored: KnownDamage = attrs.field(init=False)
+    _stored_damage: KnownDamage = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._rows = RowRepair(self.records)
         self.records.damage_watchers.append(self)
-        self._stored = KnownDamage.read(self.records.engine.view())
-        corrupt_ids = islice(verdicts.list_corrupt(self.records.engine.view()), WAITING_MAX)
-        self._bad_records = dict.fromkeys((*self._stored.records, *corrupt_ids))
-        self.unreadable = dict(self._stored.chunks)
+        self._stored_damage = KnownDamage.read(self.records.engine.view())
+        corrupt_ids = islice(verdicts.list_corrupt(self.records.engine.view()), QUEUE_MAX)
+        self._bad_records = dict.fromkeys((*self._stored_damage.records, *corrupt_ids))
+        self.unreadable = dict(self._stored_damage.chunks)
         self._bad_chunks = dict.fromkeys(self.unreadable)
-        self.found = int(self.has_damage)
+        self.damage_count = int(self.has_damage)
 
     @property
     def has_corrupt_records(self) -> bool:
@@ -148,10 +146,10 @@ class CorruptionRepair(Task):
         is_known = (
             self._unrecoverable.pop(record_id, None) is not None or record_id in self._bad_records
         )
-        self.found += not is_known
-        if record_id not in self._bad_records and len(self._bad_records) < WAITING_MAX:
+        self.damage_count += not is_known
+        if record_id not in self._bad_records and len(self._bad_records) < QUEUE_MAX:
             self._bad_records[record_id] = None
-            self._begin()
+            self._start_repairs()
 
     def chunk_corrupt(self, digest: bytes, error: StorageFault) -> None:
         """Queue a corrupt or missing chunk for repair."""
@@ -164,16 +162,16 @@ class CorruptionRepair(Task):
 
     def queue_chunk(self, digest: bytes, error: StorageFault) -> bool:
         """Queue a damaged chunk. Return False if no record or fragment of this node needs it."""
-        is_needed = chunk_references.references(self.records.engine.view(), digest) > 0
+        is_needed = chunk_references.count_references(self.records.engine.view(), digest) > 0
         if not (is_needed or isinstance(error, Corrupt)):
             return False
         if digest not in self._bad_chunks:
-            has_space = len(self._bad_chunks) < WAITING_MAX
+            has_space = len(self._bad_chunks) < QUEUE_MAX
             # The inventory finds absent chunks by itself, and reports them again on each pass.
-            self.found += has_space or not isinstance(error, MissingChunks)
+            self.damage_count += has_space or not isinstance(error, MissingChunks)
             if has_space:
                 self._bad_chunks[digest] = None
-                self._begin()
+                self._start_repairs()
         elif not isinstance(error, MissingChunks):
             self._failed_again.add(digest)
         self._note_read(digest, error)
@@ -191,19 +189,19 @@ class CorruptionRepair(Task):
 
     async def fetch_now(self, digests: Sequence[bytes]) -> None:
         """Fetch missing chunks immediately, and queue the failures."""
-        chunk_results = await all_results([self._repair_chunk(digest) for digest in digests])
+        chunk_results = await gather_results([self._repair_chunk(digest) for digest in digests])
         for digest, is_done in zip(digests, chunk_results, strict=True):
             if not is_done:
                 self.chunk_corrupt(digest, MissingChunks((digest,)))
 
-    def _begin(self) -> None:
-        self._untried = max(len(self._bad_records), len(self._bad_chunks))
+    def _start_repairs(self) -> None:
+        self._untried_count = max(len(self._bad_records), len(self._bad_chunks))
         if self._busy_since is None:
             self._busy_since = self.clock.seconds()
             self._repaired_before = self.repaired
         self.wake()
 
-    def _end(self) -> None:
+    def _report_if_done(self) -> None:
         """Publish an event with the number of repairs once the queues are empty."""
         if self._busy_since is None or self._bad_records or self._bad_chunks:
             return
@@ -211,7 +209,7 @@ class CorruptionRepair(Task):
         started_at = self._busy_since
         self._busy_since = None
         if count:
-            self.tell(copies_repaired(self.view.name, count, self.clock.seconds() - started_at))
+            self.notify(copies_repaired(self.view.name, count, self.clock.seconds() - started_at))
 
     def progress(self) -> tuple[int, int]:
         """Return the numbers of completed and queued repairs."""
@@ -229,28 +227,28 @@ class CorruptionRepair(Task):
             self.record_corrupt(*record_id)  # A client may have replaced it, or an owner returned.
         keys = list(self._bad_records)[:BATCH]
         digests = list(self._bad_chunks)[:BATCH]
-        self._untried = max(self._untried - BATCH, 0)
-        record_results = await all_results([self._repair_record(*key) for key in keys])
-        has_progress = _settle(self._bad_records, keys, record_results)
+        self._untried_count = max(self._untried_count - BATCH, 0)
+        record_results = await gather_results([self._repair_record(*key) for key in keys])
+        has_progress = _dequeue_finished(self._bad_records, keys, record_results)
         self._failed_again.clear()
-        chunk_results = await all_results([self._repair_chunk(digest) for digest in digests])
-        has_progress = _settle(self._bad_chunks, digests, chunk_results) or has_progress
+        chunk_results = await gather_results([self._repair_chunk(digest) for digest in digests])
+        has_progress = _dequeue_finished(self._bad_chunks, digests, chunk_results) or has_progress
         for digest in sorted(self._failed_again.difference(self._bad_chunks)):
             self.queue_chunk(digest, MissingChunks((digest,)))
-        self._end()
+        self._report_if_done()
         await self._store_damage()
-        return has_progress or self._untried > 0
+        return has_progress or self._untried_count > 0
 
     async def _store_damage(self) -> None:
         damage = KnownDamage.sample({*self._bad_records, *self._unrecoverable}, self.unreadable)
-        if damage != self._stored:
+        if damage != self._stored_damage:
             await self.records.submit(lambda txn, _: damage.write(txn), frees_space=True)
-            self._stored = damage
+            self._stored_damage = damage
 
     async def _repair_record(self, bucket_id: bytes, key: bytes) -> bool:
         """Attempt to repair a record. Return False if the repair must be retried."""
         await verify_record(self.records, bucket_id, key)  # Evicts misread pages.
-        with self.records.in_flight.work():
+        with self.records.in_flight.track():
             is_done = await self._restore_from_owners(bucket_id, key)
         if is_done:
             self._mutual_since.pop((bucket_id, key), None)
@@ -259,7 +257,7 @@ class CorruptionRepair(Task):
     async def _restore_from_owners(self, bucket_id: bytes, key: bytes) -> bool:
         """Read a key from its other owners, and restore it if enough of them reply."""
         bucket = self.records.buckets.by_id.get(bucket_id)
-        if not await self._rows.judge(bucket_id, key) or bucket is None:
+        if not await self._rows.store_verdict(bucket_id, key) or bucket is None:
             return True
         ranking = self.view.ring.ranking(self.view.ring.partition(bucket_id, key))
         owners = ranking[: bucket.properties.n or self.defaults.n]
@@ -272,23 +270,23 @@ class CorruptionRepair(Task):
         write_quorum = majority(len(owners)) if w == "quorum" else min(w, len(owners))
         # At least `write_quorum - 1` other owners have each write. The read must reach one of them.
         tally = ReadTally(min(len(peers), len(peers) - write_quorum + 2))
-        lost_peers = await self._ask(tally, peers, bucket_id, key)
+        lost_peers = await self._read_replicas(tally, peers, bucket_id, key)
         silent_peers = [name for name in peers if name in tally.faults and name not in lost_peers]
-        lost_peers += [name for name in silent_peers if is_given_up(self.view, name)]
+        lost_peers += [name for name in silent_peers if is_abandoned(self.view, name)]
         waiting_peers = [name for name in peers if self.view.name in tally.awaiting.get(name, ())]
-        if self._has_lasted((bucket_id, key), bool(waiting_peers)):
+        if self._track_mutual_wait((bucket_id, key), bool(waiting_peers)):
             lost_peers += waiting_peers
         if len(lost_peers) == len(peers):
-            await self._rows.judge(bucket_id, key, verdicts.UNRECOVERABLE)
-            self._unrecoverable[bucket_id, key] = self.clock.seconds() + GIVEN_UP_S
+            await self._rows.store_verdict(bucket_id, key, verdicts.UNRECOVERABLE)
+            self._unrecoverable[bucket_id, key] = self.clock.seconds() + UNRECOVERABLE_RETRY_S
             return True
-        reply_count = len(tally.counted())
+        reply_count = len(tally.counted_nodes())
         try:
             if reply_count < tally.needed and not (
                 reply_count and reply_count + len(lost_peers) == len(peers)
             ):
                 raise NotReady(tally.fault_summary())
-            await self._store(bucket_id, key, tally, bucket.properties.conflicts == "latest")
+            await self._store_record(bucket_id, key, tally, bucket.properties.conflicts == "latest")
         except DynamoError as error:
             log.debug("The record of {key} is still corrupt: {why}", key=repr(key), why=error)
             return False
@@ -296,15 +294,15 @@ class CorruptionRepair(Task):
         log.info("The record of {key} is repaired", key=repr(key))
         return True
 
-    def _has_lasted(self, record_id: RecordId, is_mutual: bool) -> bool:
-        """Track a mutual wait between owners. Return True once it has lasted `MUTUAL_S`."""
+    def _track_mutual_wait(self, record_id: RecordId, is_mutual: bool) -> bool:
+        """Track a mutual wait between owners. Return True once it has lasted `MUTUAL_WAIT_S`."""
         if not is_mutual:
             self._mutual_since.pop(record_id, None)
             return False
         now = self.clock.seconds()
-        return now - self._mutual_since.setdefault(record_id, now) >= MUTUAL_S
+        return now - self._mutual_since.setdefault(record_id, now) >= MUTUAL_WAIT_S
 
-    async def _ask(
+    async def _read_replicas(
         self, tally: ReadTally, names: Sequence[str], bucket_id: bytes, key: bytes
     ) -> list[str]:
         """Read a record from `names` and their hint holders. Return those whose copy is corrupt."""
@@ -313,7 +311,9 @@ class CorruptionRepair(Task):
         hints = self.records.hints.counts
         read = peer_messages.Read(bucket_id, key, True, is_background=True)
         for _ in range(2):
-            replies, errors = await ask_members(self.view, self.clock, names, read, PATIENCE_S)
+            replies, errors = await query_members(
+                self.view, self.clock, names, read, REPLY_TIMEOUT_S
+            )
             for name in names:
                 if (reply := replies.get(name)) is not None:
                     # Ignore a dependency on this node's hints, which refer to the corrupt record.
@@ -323,7 +323,7 @@ class CorruptionRepair(Task):
                         for member in reply.awaiting
                         if member != local_name or name not in hints
                     ]
-                    tally.add_answer(name, reply.record, awaited_members)
+                    tally.add_response(name, reply.record, awaited_members)
                 else:
                     tally.add_fault(name, str(errors.get(name, "no response")))
                     if isinstance(errors.get(name), Corrupt) and name not in tally.hint_holders:
@@ -339,24 +339,30 @@ class CorruptionRepair(Task):
             tally.hint_holders.update(names)
         return corrupt_peers
 
-    async def _store(self, bucket_id: bytes, key: bytes, tally: ReadTally, latest: bool) -> None:
+    async def _store_record(
+        self, bucket_id: bytes, key: bytes, tally: ReadTally, latest: bool
+    ) -> None:
         """Restore a record from the merged replies, fetching any missing chunks."""
-        record = tally.merged(latest)
+        record = tally.merge_records(latest)
         try:
-            await self._rows.mend(bucket_id, key, record, latest=latest)
+            await self._rows.restore_record(bucket_id, key, record, latest=latest)
         except MissingChunks as error:
             local_replica = self.view.replica(self.view.name)
             lost_chunks = await send_surviving_chunks(self.view, local_replica, error.digests, self)
             if lost_chunks and not await self._is_current(bucket_id, key, tally):
                 raise
-            await self._rows.mend(bucket_id, key, record, latest=latest, lost=set(lost_chunks))
+            await self._rows.restore_record(
+                bucket_id, key, record, latest=latest, lost_chunks=set(lost_chunks)
+            )
             for digest in lost_chunks:
                 self.queue_chunk(digest, MissingChunks((digest,)))
 
     async def _is_current(self, bucket_id: bytes, key: bytes, tally: ReadTally) -> bool:
         """Return False if a member may have freed chunks of the record since its answer."""
         read = peer_messages.Read(bucket_id, key, True, is_background=True)
-        replies, _ = await ask_members(self.view, self.clock, tally.records, read, PATIENCE_S)
+        replies, _ = await query_members(
+            self.view, self.clock, tally.records, read, REPLY_TIMEOUT_S
+        )
         return all(
             name in replies and replies[name].record.chunk_digests() >= record.chunk_digests()
             for name, record in tally.records.items()
@@ -369,7 +375,7 @@ class CorruptionRepair(Task):
         return is_done
 
     async def _fetch_chunk(self, digest: bytes) -> bool:
-        if not chunk_references.references(self.records.engine.view(), digest):
+        if not chunk_references.count_references(self.records.engine.view(), digest):
             return True
         try:
             await self.records.chunks.read(digest)
@@ -387,14 +393,16 @@ class CorruptionRepair(Task):
             for rebuilder in self.rebuilders:
                 rebuilder.chunk_lost(digest)
             return False
-        if not chunk_references.references(self.records.engine.view(), digest):
-            self.records.free([digest])  # Its file was deleted during the repair.
+        if not chunk_references.count_references(self.records.engine.view(), digest):
+            self.records.free_chunks([digest])  # Its file was deleted during the repair.
         self.repaired += 1
         log.info("Chunk {name} is repaired", name=digest.hex())
         return True
 
 
-def _settle(queue: dict[Any, None], attempts: Sequence[Any], results: Sequence[bool]) -> bool:
+def _dequeue_finished(
+    queue: dict[Any, None], attempts: Sequence[Any], results: Sequence[bool]
+) -> bool:
     """Dequeue finished repairs and requeue the others. Return True if any finished."""
     for repair_id, is_done in zip(attempts, results, strict=True):
         queue.pop(repair_id, None)

@@ -19,11 +19,11 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.bounds import BoundedMap
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRefused
 from dynamo.kernel.background.task import Task
-from dynamo.kernel.events import Tell, hints_delivered
+from dynamo.kernel.events import Notify, hints_delivered
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Context, Record
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
-from dynamo.kernel.replica.chunk_verification import VERIFIED_AT_ONCE, confirm_chunks
+from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, confirm_chunks
 from dynamo.kernel.replica.transfer import (
     ChunkUnavailable,
     deliver_record,
@@ -38,13 +38,13 @@ from dynamo.kernel.storage.row_codec import Hint
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
 BATCH = 64
 BATCH_BYTES = 8 * 1024 * 1024
 """Approximate bytes sent to one member per batch. Larger files span several batches."""
 
-CONFIRMED_AT_ONCE = 4 * VERIFIED_AT_ONCE
+CONFIRMED_AT_ONCE = 4 * VERIFY_BATCH
 """Chunks of one file that its target verifies in one batch."""
 
 REPORTED_MIN = 100
@@ -54,7 +54,7 @@ down. Slow replies routinely cause a few hints."""
 STUCK_MAX = 10_000
 """Maximum rejected hints tracked per member. Any others are resent in every round."""
 
-LACKING_S = 30.0
+MISSING_GRACE_S = 30.0
 """Seconds for which a hint's chunks must be missing before that is reported."""
 
 PARTIAL_MAX = 1000
@@ -63,7 +63,7 @@ PARTIAL_MAX = 1000
 log = make_logger()
 
 
-class _SentInPart(Exception):
+class _PartialDelivery(Exception):
     """Raised when a large file needs another round to be delivered."""
 
 
@@ -80,58 +80,58 @@ class HintedHandoff(Task):
     isolated: IsolatedFiles
     node_state: NodeState
     clock: IReactorTime
-    tell: Tell
+    notify: Notify
     delivered: int = 0
     delivered_at: dict[str, float] = attrs.field(factory=dict)
     """By target, the time when it last received a hint."""
 
-    _returned: set[str] = attrs.field(factory=set)
+    _returned_members: set[str] = attrs.field(factory=set)
     """Members that came up with pending hints and have not received all of them yet."""
 
-    _delivering: dict[str, tuple[float, int]] = attrs.field(factory=dict)
+    _active_handoffs: dict[str, tuple[float, int]] = attrs.field(factory=dict)
     """The start time and delivered count of each unfinished handoff, by target."""
 
     _cursor: dict[str, bytes] = attrs.field(factory=dict)
     """The last hint row processed in this round, by target."""
 
-    _stuck: dict[str, dict[bytes, Context | None]] = attrs.field(factory=dict)
+    _stuck_rows: dict[str, dict[bytes, Context | None]] = attrs.field(factory=dict)
     """Undeliverable hint rows by target. A rejected record's context is kept, so that the record is
     resent only after it changes."""
 
-    _lacking: dict[bytes, float] = attrs.field(factory=dict)
+    _missing_since: dict[bytes, float] = attrs.field(factory=dict)
     """The time since which each hint's chunks have been missing, by row."""
 
-    _sent: BoundedMap[bytes, tuple[Context, int]] = attrs.field(
+    _sent_chunks: BoundedMap[bytes, tuple[Context, int]] = attrs.field(
         factory=lambda: BoundedMap(PARTIAL_MAX)
     )
     """The context and the number of chunks sent for each partly sent file, by hint row."""
 
-    _confirmed: BoundedMap[bytes, tuple[Context, int]] = attrs.field(
+    _confirmed_chunks: BoundedMap[bytes, tuple[Context, int]] = attrs.field(
         factory=lambda: BoundedMap(PARTIAL_MAX)
     )
     """The record's context and the number of chunks that the target has verified, by hint row."""
 
     def undeliverable(self) -> dict[str, int]:
         """Return for each member that is up how many of its hints cannot be delivered."""
-        return {target: len(rows) for target, rows in self._stuck.items() if rows}
+        return {target: len(rows) for target, rows in self._stuck_rows.items() if rows}
 
     def member_appeared(self, target: str) -> None:
         """Retry rejected hints, which a restarted member may now accept."""
-        self._stuck.pop(target, None)
-        self._lacking.clear()
-        self._confirmed.clear()
-        self._sent.clear()  # A restarted member may have deleted unreferenced chunks.
+        self._stuck_rows.pop(target, None)
+        self._missing_since.clear()
+        self._confirmed_chunks.clear()
+        self._sent_chunks.clear()  # A restarted member may have deleted unreferenced chunks.
         if self.records.hints.counts.get(target, 0):
-            self._returned.add(target)
+            self._returned_members.add(target)
 
     def progress(self) -> tuple[int, int]:
         """Return the numbers of delivered and pending hints."""
         return self.delivered, sum(self.records.hints.counts.values())
 
     def is_restoring(self) -> bool:
-        return self.due() > 0
+        return self.unblocked_work() > 0
 
-    def due(self) -> int:
+    def unblocked_work(self) -> int:
         """Return how many hints can be delivered now, because their target is up."""
         return sum(
             n for target, n in self.records.hints.counts.items() if self._can_deliver_to(target)
@@ -143,28 +143,28 @@ class HintedHandoff(Task):
         if self._is_removed(self.view.name):
             return False
         targets = filter(self._can_deliver_to, sorted(self.records.hints.counts))
-        return any(await all_results(map(self._deliver_held, targets)))
+        return any(await gather_results(map(self._deliver_in_flight, targets)))
 
-    async def _deliver_held(self, target: str) -> bool:
-        with self.records.in_flight.work():
-            return await self._deliver(target)
+    async def _deliver_in_flight(self, target: str) -> bool:
+        with self.records.in_flight.track():
+            return await self._deliver_batch(target)
 
-    async def _deliver(self, target: str) -> bool:
+    async def _deliver_batch(self, target: str) -> bool:
         """Deliver one batch to `target`. Return True if there may be more to do now."""
         records = self.records
         cursor = self._cursor.pop(target, b"")
-        batch = records.hints.batch(records.engine.view(), target, cursor, BATCH)
+        batch = records.hints.read_batch(records.engine.view(), target, cursor, BATCH)
         has_wrapped = not batch
         if not batch and cursor:
             # Start over with the hints that failed or changed. This does not count as progress, or
             # the task would never become idle.
-            batch = records.hints.batch(records.engine.view(), target, b"", BATCH)
+            batch = records.hints.read_batch(records.engine.view(), target, b"", BATCH)
         if not batch:
             return False
-        await records.load([(h.bucket_id, h.key) for _, h in batch], bytes_max=BATCH_BYTES)
+        await records.preload([(h.bucket_id, h.key) for _, h in batch], bytes_max=BATCH_BYTES)
         is_removed = self._is_removed(target)
         started_at = self.clock.seconds()
-        stuck_rows = self._stuck.setdefault(target, {})
+        stuck_rows = self._stuck_rows.setdefault(target, {})
         calls = []
         rows = []
         hints = []
@@ -177,7 +177,11 @@ class HintedHandoff(Task):
                 continue  # When the record is repaired, a later round delivers it.
             if stuck_rows.get(row) == record.context:
                 continue
-            calls.append(Deferred.fromCoroutine(self._send(target, self._merge(hint, record), row)))
+            calls.append(
+                Deferred.fromCoroutine(
+                    self._send_record(target, self._make_merge(hint, record), row)
+                )
+            )
             rows.append(row)
             hints.append(hint)
             size += sum(version.size for version in record.versions if not version.coded)
@@ -185,11 +189,11 @@ class HintedHandoff(Task):
                 break
         outcomes: list[tuple[bool, Any]] = await DeferredList(calls, consumeErrors=True)
         delivered_hints = [hint for hint, (ok, _) in zip(hints, outcomes, strict=True) if ok]
-        is_partial = any(not ok and result.check(_SentInPart) for ok, result in outcomes)
+        is_partial = any(not ok and result.check(_PartialDelivery) for ok, result in outcomes)
         for row, hint, (ok, result) in zip(rows, hints, outcomes, strict=True):
             if ok:
                 stuck_rows.pop(row, None)
-                self._lacking.pop(row, None)
+                self._missing_since.pop(row, None)
             elif result.check(PeerRefused, MissingChunks, ChunkUnavailable, Corrupt):
                 self._note_stuck(target, row, hint, result.value)
         if delivered_hints:
@@ -208,15 +212,15 @@ class HintedHandoff(Task):
     ) -> None:
         """Count delivered hints, and publish an event when the target has received all."""
         self.delivered_at[target] = self.clock.seconds()
-        first_started_at, earlier_count = self._delivering.pop(target, (started_at, 0))
+        first_started_at, earlier_count = self._active_handoffs.pop(target, (started_at, 0))
         count += earlier_count
         if self.records.hints.counts.get(target, 0):
-            self._delivering[target] = (first_started_at, count)
+            self._active_handoffs[target] = (first_started_at, count)
         elif is_removed:
             log.info("All hints for {target}, which left the ring, were forwarded", target=target)
-        elif target in self._returned or count >= REPORTED_MIN:
-            self._returned.discard(target)
-            self.tell(
+        elif target in self._returned_members or count >= REPORTED_MIN:
+            self._returned_members.discard(target)
+            self.notify(
                 hints_delivered(
                     target, self.view.name, count, self.clock.seconds() - first_started_at
                 )
@@ -227,15 +231,17 @@ class HintedHandoff(Task):
 
         Missing chunks count only after a while, since an overwrite or a restart can cause them.
         """
-        stuck_rows = self._stuck.setdefault(target, {})
+        stuck_rows = self._stuck_rows.setdefault(target, {})
         reason = str(error)
         if isinstance(error, MissingChunks):
             record = self.records.read(hint.bucket_id, hint.key)
-            if record.chunk_digests().isdisjoint(error.digests) or not self._has_lacked_long(row):
+            if record.chunk_digests().isdisjoint(error.digests) or not self._track_missing_chunks(
+                row
+            ):
                 return
             reason = "No node has all its chunks. Restore it from a backup, or delete it."
         elif isinstance(error, ChunkUnavailable | Corrupt):
-            if not self._has_lacked_long(row):
+            if not self._track_missing_chunks(row):
                 return
             reason = f"A chunk cannot be read ({reason}). Start that node, or repair its disk."
         if row not in stuck_rows:
@@ -246,24 +252,24 @@ class HintedHandoff(Task):
                 why=reason,
             )
         if isinstance(error, PeerRefused) and len(stuck_rows) < STUCK_MAX:
-            stuck_rows[row] = self.records.read(hint.bucket_id, hint.key, whole=False).context
+            stuck_rows[row] = self.records.read(hint.bucket_id, hint.key, with_body=False).context
         else:
             stuck_rows[row] = None
 
-    def _has_lacked_long(self, row: bytes) -> bool:
-        """Track missing chunks of a hint. Return True once they have been so for `LACKING_S`."""
+    def _track_missing_chunks(self, row: bytes) -> bool:
+        """Track missing chunks of a hint. Return True once they have been so for `MISSING_GRACE_S`."""
         now = self.clock.seconds()
-        if row not in self._lacking and len(self._lacking) >= STUCK_MAX:
+        if row not in self._missing_since and len(self._missing_since) >= STUCK_MAX:
             return True
-        return now - self._lacking.setdefault(row, now) >= LACKING_S
+        return now - self._missing_since.setdefault(row, now) >= MISSING_GRACE_S
 
-    async def _send(self, target: str, merge: peer_messages.Merge, row: bytes) -> None:
+    async def _send_record(self, target: str, merge: peer_messages.Merge, row: bytes) -> None:
         """Deliver a hinted record to its target, or to the current owners if that was removed.
 
         In a deleted bucket, tombstones are still delivered, so that the target does not move the
         deleted file to the bucket's successor.
         """
-        if merge.bucket_id in self.records.buckets.gone:
+        if merge.bucket_id in self.records.buckets.purged:
             if merge.record.is_tombstone() and not self._is_removed(target):
                 await self.view.replica(target).call(merge)
         elif self._is_removed(target):
@@ -274,12 +280,12 @@ class HintedHandoff(Task):
             await self.isolated.save(merge.bucket_id, merge.key, merge.record, self, missed=True)
 
     async def _send_piece(self, replica: Replica, row: bytes, record: Record) -> None:
-        """Send the next chunks of a large file. Raise `_SentInPart` if there are more."""
+        """Send the next chunks of a large file. Raise `_PartialDelivery` if there are more."""
         if sum(version.size for version in record.versions if version.chunks) <= BATCH_BYTES:
             return  # The few chunks are sent together with the record.
         # Sorting hundreds of thousands of digests for each piece would take most of the time.
         chunks = [digest for digests in record.chunk_lists() for digest in digests]
-        context, sent_count = self._sent.pop(row, (record.context, 0))
+        context, sent_count = self._sent_chunks.pop(row, (record.context, 0))
         sent_count = sent_count if context == record.context else 0
         holders = [self.view.replica(self.view.name), *other_members(self.view, replica.name)]
         sent_count += await send_missing_chunks(
@@ -291,18 +297,21 @@ class HintedHandoff(Task):
             pace=self,
         )
         if sent_count < len(chunks):
-            self._sent[row] = record.context, sent_count
-            raise _SentInPart
+            self._sent_chunks[row] = record.context, sent_count
+            raise _PartialDelivery
 
     async def _confirm_piece(
         self, replica: Replica, row: bytes, merge: peer_messages.Merge
     ) -> None:
-        """Have the target verify the next chunks of a hint. Raise `_SentInPart` if more remain."""
+        """Have the target verify the next chunks of a hint. Raise `_PartialDelivery` if more remain."""
         record_id = (merge.bucket_id, merge.key)
         record = merge.record
-        context, confirmed_count = self._confirmed.pop(row, (record.context, 0))
+        context, confirmed_count = self._confirmed_chunks.pop(row, (record.context, 0))
         chunks = [digest for digests in record.chunk_lists() for digest in digests]
-        if not chunks or not self.records.read_owned_and_held(*record_id, whole=False)[1].versions:
+        if (
+            not chunks
+            or not self.records.read_owned_and_held(*record_id, with_body=False)[1].versions
+        ):
             return  # An owner keeps its own copy.
         confirmed_count = confirmed_count if context == record.context else 0
         await confirm_chunks(
@@ -312,8 +321,8 @@ class HintedHandoff(Task):
             chunks[confirmed_count : confirmed_count + CONFIRMED_AT_ONCE],
         )
         if confirmed_count + CONFIRMED_AT_ONCE < len(chunks):
-            self._confirmed[row] = record.context, confirmed_count + CONFIRMED_AT_ONCE
-            raise _SentInPart
+            self._confirmed_chunks[row] = record.context, confirmed_count + CONFIRMED_AT_ONCE
+            raise _PartialDelivery
 
     async def _send_to_target(
         self, replica: Replica, merge: peer_messages.Merge, row: bytes
@@ -326,7 +335,7 @@ class HintedHandoff(Task):
         view = self.view
         layout = self.view.layout
         pending_ring = view.second_ring if layout.stage == "coming" else view.ring
-        if row not in self._confirmed:
+        if row not in self._confirmed_chunks:
             await self._send_piece(replica, row, merge.record)
         peer_context = await deliver_record(view, replica, merge, self)
         is_retained = merge.bucket_id in self.records.buckets.retained
@@ -357,14 +366,14 @@ class HintedHandoff(Task):
     def _is_removed(self, target: str) -> bool:
         """Return True if `target` is no longer in the layout."""
         layout = self.view.layout
-        return layout.version > 0 and not layout.knows(target)
+        return layout.version > 0 and not layout.has_member(target)
 
     async def _send_to_owners(self, merge: peer_messages.Merge) -> None:
         """Store a record on all owners of its key, or a hint for each owner that is down."""
         copies = self.records.buckets.copies_of(merge.bucket_id, self.view.ring.copies)
         await deliver_to_owners(self.view, copies, merge, self)
 
-    def _merge(self, hint: Hint, record: Record) -> peer_messages.Merge:
+    def _make_merge(self, hint: Hint, record: Record) -> peer_messages.Merge:
         bucket = self.records.buckets.by_id.get(hint.bucket_id)
         latest = bucket is not None and bucket.properties.conflicts == "latest"
         return peer_messages.Merge(hint.bucket_id, hint.key, record, latest)

@@ -36,7 +36,7 @@ BLOCK_BYTES = 512
 """The unit of the I/O counters of `getrusage`."""
 
 
-def pages_moved() -> int:
+def count_io_pages() -> int:
     """Return how many pages this process has read from its disks and written to them so far."""
     usage = resource.getrusage(resource.RUSAGE_SELF)
     return (usage.ru_inblock + usage.ru_oublock) * BLOCK_BYTES // PAGE_BYTES
@@ -57,7 +57,7 @@ class IndexRetention(Task):
     needs_membership = False
 
     records: RecordStore
-    moved: Callable[[], int] = pages_moved
+    io_pages: Callable[[], int] = count_io_pages
     loaded_max: int = attrs.field(factory=half_of_memory)
     touched: int = 0
 
@@ -66,46 +66,46 @@ class IndexRetention(Task):
 
     _tables: tuple[str, ...] = (RECORDS, BODIES)
 
-    _at: bytes = b""
+    _cursor: bytes = b""
     """The cursor in the first of `_tables`."""
 
-    _counted: int = 0
+    _last_io_pages: int = 0
 
-    _due: int = 0
+    _backlog: int = 0
     """The backlog of pages to touch."""
 
-    _ends: int = 0
-    """The number of table scans finished since `_due` last grew. Prevents touching pages twice."""
+    _finished_scans: int = 0
+    """The number of table scans finished since `_backlog` last grew. Prevents touching pages twice."""
 
     async def step(self) -> bool:
         preloader = self.records.preloader
-        if not preloader.is_disk_read:
-            self._counted = self.moved()
-            self._due = 0
+        if not preloader.has_recent_miss:
+            self._last_io_pages = self.io_pages()
+            self._backlog = 0
             return False
         if not self._is_loaded and not preloader.is_needed:
-            self._touch(LOADED_AT_ONCE)
-            self._counted = self.moved()
+            self._touch_pages(LOADED_AT_ONCE)
+            self._last_io_pages = self.io_pages()
             self._is_loaded = self._is_loaded or self.touched >= self.loaded_max
             return True
-        if self._due <= 0:
-            previous_pages, self._counted = self._counted, self.moved()
-            self._due += TOUCHES * (self._counted - previous_pages)
-            self._ends = 0
-        if self._due > 0:
+        if self._backlog <= 0:
+            previous_pages, self._last_io_pages = self._last_io_pages, self.io_pages()
+            self._backlog += TOUCHES * (self._last_io_pages - previous_pages)
+            self._finished_scans = 0
+        if self._backlog > 0:
             # On a slow disk, cache misses here would delay client reads.
             page_limit = LOADED_AT_ONCE if preloader.is_needed else TOUCHED_AT_ONCE
-            batch = self._touch(min(self._due, page_limit))
-            self._due -= batch.pages + TOUCHES * MISSING_COST * batch.missing
-            self._ends += not batch.stop
-            if self._ends > len(self._tables):
-                self._due = min(self._due, 0)  # Every page has been touched.
-        return self._due > 0
+            batch = self._touch_pages(min(self._backlog, page_limit))
+            self._backlog -= batch.pages + TOUCHES * MISSING_COST * batch.uncached_pages
+            self._finished_scans += not batch.stop
+            if self._finished_scans > len(self._tables):
+                self._backlog = min(self._backlog, 0)  # Every page has been touched.
+        return self._backlog > 0
 
-    def _touch(self, count: int) -> TouchedPages:
-        batch = self.records.engine.touch_index(self._tables[0], self._at, count)
+    def _touch_pages(self, count: int) -> TouchedPages:
+        batch = self.records.engine.touch_index(self._tables[0], self._cursor, count)
         self.touched += batch.pages
-        self._at = batch.stop
+        self._cursor = batch.stop
         if not batch.stop:
             self._is_loaded = self._is_loaded or self._tables[0] == BODIES
             self._tables = self._tables[::-1]

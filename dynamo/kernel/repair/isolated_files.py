@@ -20,15 +20,15 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Record, RecordId
-from dynamo.kernel.replica.transfer import Fetch, Pace, deliver_to_owners
+from dynamo.kernel.replica.transfer import FetchChunk, Pace, deliver_to_owners
 from dynamo.kernel.storage.records import record_rows, row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.peer_messages import Merge, Read
 from dynamo.log import make_logger
 
-KEYS = 256
-"""Keys scanned per call of `save_some`."""
+KEYS_AT_ONCE = 256
+"""Keys scanned per call of `save_batch`."""
 
 log = make_logger()
 
@@ -36,7 +36,7 @@ log = make_logger()
 class FragmentSource(Protocol):
     """Extension point that reads the content of erasure-coded files from their fragments."""
 
-    def source_of(self, record_id: RecordId) -> Fetch:
+    def source_of(self, record_id: RecordId) -> FetchChunk:
         """Return a function that fetches a record's chunks from its replicas or fragments."""
 
 
@@ -56,7 +56,7 @@ class IsolatedFiles:
         `missed` is True if the record has a hint. Raises `DynamoError` if a live owner rejects it,
         or if there is no quorum to recreate the bucket.
         """
-        bucket = self._present(bucket_id)
+        bucket = self._current_bucket(bucket_id)
         now_ms = self.clock.wall_ms()
         is_needed = partial(isolated_writes.needs_bucket, key, record, now_ms=now_ms)
         if is_needed(bucket) and not await self._is_deleted_on_owners(bucket_id, key, record):
@@ -64,7 +64,7 @@ class IsolatedFiles:
             record = self.records.read(bucket_id, key)  # The file may have been deleted meanwhile.
         if bucket.exists and bucket.bucket_id == bucket_id:
             return  # The bucket was undeleted, so the file need not move.
-        new_key, new_record = isolated_writes.move(
+        new_key, new_record = isolated_writes.carry_over(
             bucket_id, key, record, bucket, now_ms=now_ms, missed=missed
         )
         if not new_record.has_history():
@@ -97,37 +97,37 @@ class IsolatedFiles:
             name=repr(bucket.name),
         )
 
-    async def save_some(self, bucket_id: bytes, after: bytes, pace: Pace) -> bytes | None:
+    async def save_batch(self, bucket_id: bytes, after: bytes, pace: Pace) -> bytes | None:
         """Apply `save` to the next batch of owned records and return the new cursor.
 
         The cursor is None at the end, and b"" if the bucket was recreated and must be rescanned.
         """
         if bucket_id in self.records.buckets.live:
             return None
-        had_successor = self._present(bucket_id).exists
-        await self.records.load_range(bucket_id, after, KEYS)
+        had_successor = self._current_bucket(bucket_id).exists
+        await self.records.preload_range(bucket_id, after, KEYS_AT_ONCE)
         view = self.records.engine.view()
         hints = self.records.hints
         candidates: list[tuple[bytes, bool]] = []
         last_key = None
         start = after + b"\0" if after else b""
-        for count, (key, data) in enumerate(row_keys.walk(view, RECORDS, bucket_id, start), 1):
-            row = record_rows.decode(RECORDS, row_keys.row(bucket_id, key), data)
+        for count, (key, data) in enumerate(row_keys.walk_keys(view, RECORDS, bucket_id, start), 1):
+            row = record_rows.decode_stored(RECORDS, row_keys.row_key(bucket_id, key), data)
             is_missed = hints.has_any() and bool(hints.targets_of(view, bucket_id, key))
             is_missed = is_missed or self._is_late_delete(bucket_id, row.record)
             if (is_missed and had_successor) or isolated_writes.is_marked(row.record):
                 candidates.append((key, is_missed))
-            if count == KEYS:
+            if count == KEYS_AT_ONCE:
                 last_key = key
                 break
         for key, is_missed in candidates:
-            await self.records.load([(bucket_id, key)])
+            await self.records.preload([(bucket_id, key)])
             try:
                 record = self.records.read(bucket_id, key)
             except Corrupt:
                 continue  # Deleted buckets are not repaired. Other replicas move the file.
             await self.save(bucket_id, key, record, pace, missed=is_missed)
-        if not had_successor and self._present(bucket_id).exists:
+        if not had_successor and self._current_bucket(bucket_id).exists:
             return b""
         return last_key
 
@@ -136,7 +136,7 @@ class IsolatedFiles:
         because another node may still move the file."""
         if bucket_id not in self.records.buckets.retained or not record.is_tombstone():
             return False
-        since_ms = self._present(bucket_id).emptied_ms + isolated_writes.CLOCKS_MS
+        since_ms = self._current_bucket(bucket_id).emptied_ms + isolated_writes.CLOCK_SKEW_MS
         return wall_ms_of(record.newest_stamp()) > since_ms
 
     async def _is_deleted_on_owners(self, bucket_id: bytes, key: bytes, record: Record) -> bool:
@@ -155,7 +155,7 @@ class IsolatedFiles:
                 return True
         return False
 
-    def _present(self, bucket_id: bytes) -> Bucket:
+    def _current_bucket(self, bucket_id: bytes) -> Bucket:
         """Return the current state of the bucket name to which `bucket_id` belonged."""
         table = self.records.buckets
         return table.get(table.deleted_name(bucket_id) or table.live[bucket_id].name)

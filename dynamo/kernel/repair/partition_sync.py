@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 import attrs
 
-from dynamo.errors import DynamoError, MissingChunks, PeerBroke, PeerFault, PeerRefused
+from dynamo.errors import DynamoError, MissingChunks, PeerFault, PeerProtocolError, PeerRefused
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.replica.transfer import Pace, deliver_record
@@ -32,7 +32,7 @@ from dynamo.kernel.wire.peer_messages import (
 )
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Semaphore
-from dynamo.runtime.outcomes import all_outcomes
+from dynamo.runtime.outcomes import gather_outcomes
 
 LEAVES_AT_ONCE = 16
 KEYS_AT_ONCE = 64
@@ -76,7 +76,7 @@ class RepairContext:
         """Return all replication factors in use, including the default."""
         return tuple(sorted(self.records.buckets.copy_counts(self.view.ring.copies)))
 
-    def are_trees_current(self) -> bool:
+    def check_trees_current(self) -> bool:
         """Return False, and reset the Merkle trees, if a bucket's replication factor changed."""
         return self.records.merkle_index.check_copies(sorted(self.records.buckets.by_id))
 
@@ -92,14 +92,14 @@ class RepairContext:
             if peer != local_name
         ]
 
-    async def ask(self, peer: str, op: PeerRequest[Reply]) -> Reply:
+    async def send(self, peer: str, op: PeerRequest[Reply]) -> Reply:
         return await self.view.replica(peer).call(op)
 
-    async def ask_roots(self, peer: str, op: TreeRoots) -> TreeRootsReply:
+    async def fetch_roots(self, peer: str, op: TreeRoots) -> TreeRootsReply:
         """Return a peer's Merkle root for each requested partition."""
         reply = await self.view.replica(peer).call(op)
         if len(reply.roots) != len(op.partitions):
-            raise PeerBroke(peer, "did not answer with one root for each partition")
+            raise PeerProtocolError(peer, "did not answer with one root for each partition")
         return reply
 
 
@@ -127,7 +127,7 @@ class PartitionSync:
     _leaves: list[int] | None = None
     """The differing leaves whose keys are not listed yet. None before the first step."""
 
-    _after: bytes = b""
+    _cursor: bytes = b""
     """The index key at which the listing of the current leaves continues."""
 
     _keys: deque[RecordId] = attrs.field(factory=deque)
@@ -139,7 +139,7 @@ class PartitionSync:
         Failures of individual keys are only counted.
         """
         if self._leaves is None:
-            self._leaves = await self._descend()
+            self._leaves = await self._find_differing_leaves()
         elif self._keys:
             batch = [self._keys.popleft() for _ in range(min(KEYS_AT_ONCE, len(self._keys)))]
             await self._repair_keys(batch)
@@ -147,36 +147,36 @@ class PartitionSync:
             return False
         if not self._leaves:
             return True
-        self._keys.extend(await self._list())
+        self._keys.extend(await self._list_differing_keys())
         if self._keys:
             self.ready_at = now + SETTLE_S
         return not self._keys and not self._leaves
 
-    async def _descend(self) -> list[int]:
+    async def _find_differing_leaves(self) -> list[int]:
         """Follow the trees down from the root, and return the leaves that differ."""
         merkle_index = self.context.records.merkle_index
         shape = merkle_index.shape
         nodes = [0]
         for level in range(shape.depth):
             op = TreeLevel(self.copies, self.partition, level, tuple(nodes))
-            reply = await self.context.ask(self.peer, op)
+            reply = await self.context.send(self.peer, op)
             children = shape.children(level, nodes)
             leaves = merkle_index.leaves(self.copies, self.partition)
             try:
-                nodes = shape.differing(leaves, level + 1, children, reply.hashes)
+                nodes = shape.differing_nodes(leaves, level + 1, children, reply.hashes)
             except ValueError as error:
-                raise PeerBroke(self.peer, str(error)) from error
+                raise PeerProtocolError(self.peer, str(error)) from error
         return nodes
 
-    async def _list(self) -> list[RecordId]:
+    async def _list_differing_keys(self) -> list[RecordId]:
         """Return the next keys that differ, from up to `leaves_at_once` leaves."""
         assert self._leaves is not None
         leaves = self._leaves[: self.leaves_at_once]
-        op = TreeKeys(self.copies, self.partition, tuple(leaves), self._after)
-        reply = await self.context.ask(self.peer, op)
+        op = TreeKeys(self.copies, self.partition, tuple(leaves), self._cursor)
+        reply = await self.context.send(self.peer, op)
         records = self.context.records
-        local_entries, local_last_row = self.context.trees.listing(
-            self.copies, self.partition, leaves, self._after
+        local_entries, local_last_row = self.context.trees.list_entries(
+            self.copies, self.partition, leaves, self._cursor
         )
         peer_entries = {
             key_index.index_row(bucket_id, key): (bucket_id, key, fingerprint)
@@ -185,11 +185,11 @@ class PartitionSync:
         self.context.counters.listed += len(local_entries) + len(peer_entries)
         # Listings are paginated, so compare only the range that both cover.
         horizon = min(filter(None, (local_last_row, reply.last)), default=b"")
-        if horizon and horizon <= self._after:
-            raise PeerBroke(self.peer, "sent the same keys twice")
+        if horizon and horizon <= self._cursor:
+            raise PeerProtocolError(self.peer, "sent the same keys twice")
         if not horizon:
             del self._leaves[: self.leaves_at_once]
-        self._after = horizon
+        self._cursor = horizon
         differing_keys = []
         for row in sorted({*local_entries, *peer_entries}):
             if horizon and row > horizon:
@@ -210,7 +210,7 @@ class PartitionSync:
         """Repair keys concurrently. Raises `PeerFault` if the peer fails."""
         slots = self.context.slots
         calls = [slots.run(self._repair_in_flight, key) for key in keys]
-        outcomes = await all_outcomes(calls)
+        outcomes = await gather_outcomes(calls)
         peer_fault: PeerFault | None = None
         for (ok, result), (_, key) in zip(outcomes, keys, strict=True):
             if ok:
@@ -236,7 +236,7 @@ class PartitionSync:
             raise peer_fault
 
     async def _repair_in_flight(self, key: RecordId) -> None:
-        with self.context.records.in_flight.work():
+        with self.context.records.in_flight.track():
             await self._repair_key(*key)
 
     async def _repair_key(self, bucket_id: bytes, key: bytes) -> None:
@@ -248,23 +248,23 @@ class PartitionSync:
             return
         latest = bucket.properties.conflicts == "latest"
         self.context.counters.read += 1
-        reply = await self.context.ask(self.peer, Inspect(bucket_id, key))
-        local_record = records.read_owned_and_held(bucket_id, key, whole=False)[0]
+        reply = await self.context.send(self.peer, Inspect(bucket_id, key))
+        local_record = records.read_owned_and_held(bucket_id, key, with_body=False)[0]
         peer_record = reply.owned
         if local_record.has_same_versions(peer_record):
             return
         # Metadata suffices to tell whether the peer has anything new.
         if not local_record.merge(peer_record, latest=latest).has_same_versions(local_record):
-            full_reply = await self.context.ask(
+            full_reply = await self.context.send(
                 self.peer, Read(bucket_id, key, True, is_background=True)
             )
             if any(version.stripped for version in full_reply.record.versions):
-                raise PeerBroke(self.peer, "did not answer with a whole record")
+                raise PeerProtocolError(self.peer, "did not answer with a whole record")
             pull = Merge(bucket_id, key, full_reply.record, latest)
             await deliver_record(view, view.replica(view.name), pull, self.pace)
-            local_record = records.read_owned_and_held(bucket_id, key, whole=False)[0]
+            local_record = records.read_owned_and_held(bucket_id, key, with_body=False)[0]
         if not local_record.has_same_versions(peer_record):
-            await records.load([(bucket_id, key)])
+            await records.preload([(bucket_id, key)])
             local_record = records.read_owned_and_held(bucket_id, key)[0]
             push = Merge(bucket_id, key, local_record, latest)
             await deliver_record(view, view.replica(self.peer), push, self.pace)

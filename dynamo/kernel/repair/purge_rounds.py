@@ -17,9 +17,9 @@ from twisted.internet.task import deferLater
 from dynamo.errors import NotReady
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.replica.fan_out import ask_members
-from dynamo.kernel.replica.read_dependencies import is_given_up
-from dynamo.kernel.replica.tombstone_responder import ring_of
+from dynamo.kernel.replica.fan_out import query_members
+from dynamo.kernel.replica.read_dependencies import is_abandoned
+from dynamo.kernel.replica.tombstone_responder import ring_id
 from dynamo.kernel.ring.layout.host_disks import list_faulty
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.control_messages import (
@@ -31,29 +31,29 @@ from dynamo.kernel.wire.control_messages import (
 from dynamo.kernel.wire.message import PeerRequest, Reply
 from dynamo.kernel.wire.protocol import NUMBERED_PURGES
 from dynamo.runtime.locks import Lock
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
 POLL_S = 0.1
 POLLS_MAX = 200
 """Maximum polls of a draining member before the round is aborted."""
 
-REPLY_S = 60.0
+REPLY_TIMEOUT_S = 60.0
 """Seconds to wait for all members' replies in one phase."""
 
-ROUNDS = 2**62
+ROUND_ID_LIMIT = 2**62
 """Upper bound of the random round ids."""
 
 Candidate = TypeVar("Candidate", tuple[bytes, bytes, int], tuple[bytes, bytes, bytes])
 """A bucket id, a key, and the tombstone fingerprint or content id to purge."""
 
 
-class Purged(NamedTuple):
+class PurgeResult(NamedTuple):
     """The result of a purge round."""
 
     agreed: list[int]
     """The batch indexes of the candidates that reached the purge phase."""
 
-    answers: list[tuple[bool, ...]]
+    votes: list[tuple[bool, ...]]
     """Each member's reply in the purge phase, with this node's last."""
 
 
@@ -64,10 +64,10 @@ class PurgeRounds:
     view: ClusterView
     clock: IReactorTime
     rng: Random
-    _turn: Lock = attrs.field(factory=Lock)
+    _lock: Lock = attrs.field(factory=Lock)
     """Serializes rounds, because members watch only the keys of each leader's latest round."""
 
-    def names(self) -> list[str]:
+    def participants(self) -> list[str]:
         """Return the participants: ring members and joining nodes, unless removed and down.
 
         An evicted disk that fails takes no part. If it recovers, it finds that it is outdated.
@@ -80,9 +80,9 @@ class PurgeRounds:
             view.layout.is_evicted, list_faulty({m.name: m.disks for m in live_members})
         )
         names |= {m.name for m in live_members if m.role == "joining"}.difference(evicted_names)
-        return sorted(name for name in names if not is_given_up(view, name))
+        return sorted(name for name in names if not is_abandoned(view, name))
 
-    def why_waiting(self, names: Sequence[str], *, needs_steady_ring: bool = True) -> str:
+    def wait_reason(self, names: Sequence[str], *, needs_steady_ring: bool = True) -> str:
         """Return why a round among these members cannot succeed now, as a clause, or ""."""
         if needs_steady_ring and self.view.layout.stage != "steady":
             return "the ring is changing"
@@ -102,38 +102,44 @@ class PurgeRounds:
         batch: Sequence[Candidate],
         check: Callable[[str, str, int, tuple[Candidate, ...]], PeerRequest[TombstoneCheckReply]],
         purge: Callable[[str, int, tuple[Candidate, ...]], PeerRequest[TombstoneCheckReply]],
-    ) -> Purged | None:
+    ) -> PurgeResult | None:
         """Run one round among `names`. `check` and `purge` build the first and last request.
 
         Return None if no candidate passes the check. Raises the members' errors.
         """
-        async with self._turn:
-            if not set(names).issuperset(self.names()):
+        async with self._lock:
+            if not set(names).issuperset(self.participants()):
                 raise NotReady("The list of members has changed.")
             local_name = self.view.name
-            ring = ring_of(self.view)
-            round_id = self.rng.randrange(ROUNDS)
+            ring = ring_id(self.view)
+            round_id = self.rng.randrange(ROUND_ID_LIMIT)
             request = check(local_name, ring, round_id, tuple(batch))
             replies = await self.collect_replies(names, request)
-            approved_indexes = _agreed(range(len(batch)), [reply.yes for reply in replies])
+            approved_indexes = _approved_indexes(
+                range(len(batch)), [reply.yes for reply in replies]
+            )
             if not approved_indexes:
                 return None
             generation = self._choose_generation(request, replies)
-            fences = await all_results(self._drain_member(name, ring, generation) for name in names)
+            fences = await gather_results(
+                self._drain_member(name, ring, generation) for name in names
+            )
             keys = tuple([batch[index][:2] for index in approved_indexes])
             fence = TombstoneFence(local_name, ring, round_id, keys, tuple(fences), generation)
-            approved_indexes = _agreed(approved_indexes, await self._ask_all(names, fence))
+            approved_indexes = _approved_indexes(
+                approved_indexes, await self._collect_votes(names, fence)
+            )
             if not approved_indexes:
-                return Purged([], [])
+                return PurgeResult([], [])
             # Purge locally last, so that the candidates are retried if another member fails.
             purge_request = purge(
                 local_name, round_id, tuple([batch[index] for index in approved_indexes])
             )
-            votes = await self._ask_all(
+            votes = await self._collect_votes(
                 [name for name in names if name != local_name], purge_request
             )
-            return Purged(
-                approved_indexes, votes + await self._ask_all([local_name], purge_request)
+            return PurgeResult(
+                approved_indexes, votes + await self._collect_votes([local_name], purge_request)
             )
 
     def _choose_generation(self, check: object, replies: Sequence[TombstoneCheckReply]) -> int:
@@ -165,21 +171,21 @@ class PurgeRounds:
                 reply = await self.view.replica(name).call(TombstoneDrain(ring, barrier))
         return fence
 
-    async def _ask_all(
+    async def _collect_votes(
         self, names: Sequence[str], op: PeerRequest[TombstoneCheckReply]
     ) -> list[tuple[bool, ...]]:
         return [reply.yes for reply in await self.collect_replies(names, op)]
 
     async def collect_replies(self, names: Sequence[str], op: PeerRequest[Reply]) -> list[Reply]:
         """Return every member's reply in order, or raise the error of the first that has none."""
-        replies, errors = await ask_members(self.view, self.clock, names, op, REPLY_S)
+        replies, errors = await query_members(self.view, self.clock, names, op, REPLY_TIMEOUT_S)
         for name in names:
             if name not in replies:
                 raise errors.get(name) or NotReady(f"{name} did not respond.")
         return [replies[name] for name in names]
 
 
-def _agreed(indexes: Sequence[int], votes: list[tuple[bool, ...]]) -> list[int]:
+def _approved_indexes(indexes: Sequence[int], votes: list[tuple[bool, ...]]) -> list[int]:
     """Return the batch indexes that every member approved."""
     if any(len(ballot) != len(indexes) for ballot in votes):
         return []

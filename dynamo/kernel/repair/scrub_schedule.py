@@ -29,7 +29,7 @@ CATCH_UP = 4
 GRACE_S = 60.0
 """Seconds by which a pass may miss its deadline before it is reported."""
 
-_STORED = struct.Struct(">dd?")
+_ENCODING = struct.Struct(">dd?")
 
 
 @attrs.define(eq=False)
@@ -40,19 +40,21 @@ class ScrubSchedule:
     wall_clock: Callable[[], float]
     interval: float | None
     rate_max: int | None
-    work: int = 0
+    work_bytes: int = 0
     """The estimated bytes of a pass."""
 
     is_running: bool = False
-    _began: float = -inf
-    _completed: float = -inf
+    _started_at: float = -inf
+    _completed_at: float = -inf
     """The time at which the last scrub pass completed, or the start of the first pass if none
     has."""
 
     @property
     def period(self) -> float:
         """Seconds from the start of one pass to the start of the next."""
-        return self.interval or min(max(self.work / BASE_RATE / SPREAD, PERIOD_MIN_S), PERIOD_MAX_S)
+        return self.interval or min(
+            max(self.work_bytes / BASE_RATE / SPREAD, PERIOD_MIN_S), PERIOD_MAX_S
+        )
 
     @property
     def is_due(self) -> bool:
@@ -65,45 +67,47 @@ class ScrubSchedule:
 
     def rate(self) -> float:
         """Return the bytes per second to read now."""
-        rate = self.work / (SPREAD * self.period)
-        if self._elapsed() >= SPREAD * self.period:  # `work` omits tombstones, for example.
+        rate = self.work_bytes / (SPREAD * self.period)
+        if self._elapsed() >= SPREAD * self.period:  # `work_bytes` omits tombstones, for example.
             rate = max(BASE_RATE, CATCH_UP * rate if self.is_behind else rate)
         return min(rate, self.rate_max or inf)
 
     def age(self) -> float:
         """Return the seconds since the last complete pass, or since the first pass began."""
-        return 0.0 if self._completed == -inf else self.clock.seconds() - self._completed
+        return 0.0 if self._completed_at == -inf else self.clock.seconds() - self._completed_at
 
     def is_late(self) -> bool:
         """Return True if a pass exceeds both `interval` and the time that its rate needs."""
-        needed_s = min(self.work / (self.rate_max or BASE_RATE) / SPREAD, PERIOD_MAX_S)
+        needed_s = min(self.work_bytes / (self.rate_max or BASE_RATE) / SPREAD, PERIOD_MAX_S)
         allowed_s = max(self.interval or PERIOD_MAX_S, needed_s) + GRACE_S
         is_slow = self.is_running and self._elapsed() > allowed_s
         return is_slow or self.age() > self.period + allowed_s
 
     def begin(self) -> None:
-        self._began = self.clock.seconds()
+        self._started_at = self.clock.seconds()
         self.is_running = True
-        if self._completed == -inf:
-            self._completed = self._began
+        if self._completed_at == -inf:
+            self._completed_at = self._started_at
 
     def finish(self) -> None:
-        self._completed = self.clock.seconds()
+        self._completed_at = self.clock.seconds()
         self.is_running = False
 
     def encode(self) -> bytes:
         offset = self.wall_clock() - self.clock.seconds()
-        return _STORED.pack(self._began + offset, self._completed + offset, self.is_running)
+        return _ENCODING.pack(
+            self._started_at + offset, self._completed_at + offset, self.is_running
+        )
 
     def restore(self, encoded: bytes) -> None:
         """Continue a stored schedule, if any. Times in the future count as now."""
-        if len(encoded) == _STORED.size:
-            *times, self.is_running = _STORED.unpack(encoded)
+        if len(encoded) == _ENCODING.size:
+            *times, self.is_running = _ENCODING.unpack(encoded)
             now = self.clock.seconds()
             wall_now = self.wall_clock()
-            self._began, self._completed = (
+            self._started_at, self._completed_at = (
                 now - max(wall_now - wall_time, 0.0) for wall_time in times
             )
 
     def _elapsed(self) -> float:
-        return self.clock.seconds() - self._began
+        return self.clock.seconds() - self._started_at

@@ -13,7 +13,7 @@ from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import key_index, row_keys
 from dynamo.kernel.storage.records.row_repair import read_from_device
 from dynamo.kernel.storage.row_codec import FORMAT, META, ROW_FORMAT, SEAL_BYTES, RowSeal
-from dynamo.kernel.storage.salvage.inspection import VITAL
+from dynamo.kernel.storage.salvage.inspection import VITAL_ROWS
 from dynamo.log import make_logger
 
 PAGE_ROWS = 512
@@ -23,7 +23,7 @@ log = make_logger()
 
 
 def _check_fact(row: bytes, data: bytes) -> None:
-    if row in VITAL or (data[:1] == ROW_FORMAT and len(data) >= SEAL_BYTES):
+    if row in VITAL_ROWS or (data[:1] == ROW_FORMAT and len(data) >= SEAL_BYTES):
         META.unseal(row, data)  # The other rows are markers and names without a checksum.
 
 
@@ -39,7 +39,7 @@ CHECKS: Mapping[str, Callable[[bytes, bytes], object]] = {
     **{table: RowSeal(table).unseal for table in _SEALED},
     "meta": _check_fact,
     "places": key_index.read_row,
-    "changes": lambda _, data: key_index.CHANGED.decode(data),
+    "changes": lambda _, data: key_index.CHANGES_CODEC.decode(data),
     "graves": _check_tombstone_entry,
     "aside": RowSeal("aside").unseal,
     "bucket_index": RowSeal("bucket_index").unseal,
@@ -47,26 +47,26 @@ CHECKS: Mapping[str, Callable[[bytes, bytes], object]] = {
 """For each table, a function that raises `Corrupt` for a damaged row."""
 
 
-class CheckedRows(NamedTuple):
+class TablePage(NamedTuple):
     """The result for one page of a table."""
 
     rows: int
     size: int
     corrupt: list[bytes]
-    following: bytes | None
+    next_start: bytes | None
     """The first row of the next page, or None at the end."""
 
 
-async def check_table(repair: CorruptionRepair, table: str, start: bytes) -> CheckedRows:
+async def check_table(repair: CorruptionRepair, table: str, start: bytes) -> TablePage:
     """Verify a page of a table. Rewrite corrupt bucket states, and have fragments rebuilt."""
     records = repair.records
-    page = await read_from_device(records, partial(_read, table, start))
+    page = await read_from_device(records, partial(_check_page, table, start))
     for row in page.corrupt:
         log.error("The row {row} of table {table} is corrupt.", row=row.hex(), table=table)
         repair.count_corruption("hint" if table == "hints" else "row")
         if table == "fragments":
             for rebuilder in repair.rebuilders:
-                rebuilder.look_at(row[: row_keys.BASE_BYTES], row)
+                rebuilder.schedule_repair(row[: row_keys.BASE_BYTES], row)
         elif table == "trees":
             records.merkle_index.reset()
         elif table == "bucket_index" and records.buckets.is_indexed:
@@ -80,17 +80,17 @@ async def check_table(repair: CorruptionRepair, table: str, start: bytes) -> Che
     return page
 
 
-def _read(table: str, start: bytes, view: View) -> CheckedRows:
+def _check_page(table: str, start: bytes, view: View) -> TablePage:
     count = 0
     size = 0
     corrupt_rows = list[bytes]()
     for row, data in islice(view.scan(table, start), PAGE_ROWS + 1):
         if count == PAGE_ROWS or size >= PAGE_BYTES:
-            return CheckedRows(count, size, corrupt_rows, row)
+            return TablePage(count, size, corrupt_rows, row)
         count = count + 1
         size = size + len(row) + len(data)
         try:
             CHECKS[table](row, data)
         except Corrupt:
             corrupt_rows.append(row)
-    return CheckedRows(count, size, corrupt_rows, None)
+    return TablePage(count, size, corrupt_rows, None)

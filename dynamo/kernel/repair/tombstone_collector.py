@@ -49,7 +49,7 @@ DELAY_PER_MEMBER_S = 4.0
 DELAY_MAX_S = 600.0
 """The delay of a partial purge batch per member above `SMALL_CLUSTER`, and its upper limit."""
 
-ROWS = 1024
+ROWS_AT_ONCE = 1024
 """Tombstone index rows scanned per step."""
 
 log = make_logger()
@@ -58,8 +58,8 @@ log = make_logger()
 class TombstoneKeeper(Protocol):
     """A feature that needs some tombstones for longer than the kernel does.
 
-    Implemented by `dynamo.features.feed.retention.LogTrimming` and
-    `dynamo.features.mirrors.tombstones.CopiedDeletes`.
+    Implemented by `dynamo.features.feed.retention.LogTrimmer` and
+    `dynamo.features.mirrors.tombstones.MirrorTombstonePolicy`.
     """
 
     def needs_tombstone(self, bucket_id: bytes, key: bytes, tombstone: Record, now_ms: int) -> bool:
@@ -78,13 +78,13 @@ class TombstoneCollector(Task):
     agreed_clock: AgreedClock
     keepers: Sequence[TombstoneKeeper]
 
-    waits_for: str = ""
+    wait_reason: str = ""
     """Why purging is blocked, or ""."""
 
     purged: int = 0
     """Local tombstones purged in rounds that this node has led."""
-    _after: bytes = b""
-    _queued: dict[tuple[bytes, bytes], None] = attrs.field(factory=dict)
+    _cursor: bytes = b""
+    _queue: dict[tuple[bytes, bytes], None] = attrs.field(factory=dict)
     """The bucket ids and keys that wait for a round. They are checked again before use."""
 
     _queued_at: float = 0.0
@@ -97,19 +97,19 @@ class TombstoneCollector(Task):
     async def step(self) -> bool:
         """Queue candidates, and purge them when due. Return True if any were purged."""
         if not self.pending():
-            self._queued.clear()
+            self._queue.clear()
             self._failure = ""
             self._set_wait_reason("")
             return False
-        names = self.rounds.names()
-        if reason := self.rounds.why_waiting(names):
+        names = self.rounds.participants()
+        if reason := self.rounds.wait_reason(names):
             self._set_wait_reason(reason)
             return False
         if self.records.preloader.is_needed:
-            await self.records.load([row[1:] for row in self._next_rows()], whole=False)
-        if not self._queued:
+            await self.records.preload([row[1:] for row in self._next_rows()], with_body=False)
+        if not self._queue:
             self._queued_at = self.rounds.clock.seconds()
-        self._queued.update(dict.fromkeys(candidate[:2] for candidate in self._next_batch()))
+        self._queue.update(dict.fromkeys(candidate[:2] for candidate in self._next_batch()))
         try:
             return await self._purge_if_due(names) > 0
         except DynamoError as error:
@@ -134,19 +134,19 @@ class TombstoneCollector(Task):
         delay_s = min(DELAY_PER_MEMBER_S * (len(names) - SMALL_CLUSTER), DELAY_MAX_S)
         is_prompt = delay_s <= 0 or self.is_hurried()
         is_due = is_prompt or self.rounds.clock.seconds() >= self._queued_at + delay_s
-        batch = await self._check_queue() if is_due or len(self._queued) >= BATCH else []
+        batch = await self._check_queue() if is_due or len(self._queue) >= BATCH else []
         is_full = len(batch) >= BATCH
-        if not self._queued and not is_prompt:
+        if not self._queue and not is_prompt:
             self._failure = ""
         if not batch or not (is_due or is_full):
             return 0
         if not (is_prompt or is_full) and self.view.protocol.all_support(TombstoneCandidates.since):
             return await self._purge_for_all(names)
-        self._queued.clear()  # A later scan finds the keys that fail.
+        self._queue.clear()  # A later scan finds the keys that fail.
         purged_count = await self._purge_everywhere(names, batch)
         # The tombstones that the first round has changed need a second round.
         settled_candidates = [
-            new for old in batch if (new := self._candidate(*old[:2])) and new != old
+            new for old in batch if (new := self._load_candidate(*old[:2])) and new != old
         ]
         return purged_count + (
             await self._purge_everywhere(names, settled_candidates) if settled_candidates else 0
@@ -181,15 +181,15 @@ class TombstoneCollector(Task):
 
     async def _check_queue(self) -> list[PurgeCandidate]:
         """Drop the queued keys that are no longer purgeable, and return the others."""
-        if self._queued and self.records.preloader.is_needed:
-            await self.records.load(list(self._queued), whole=False)
+        if self._queue and self.records.preloader.is_needed:
+            await self.records.preload(list(self._queue), with_body=False)
         candidates = [
-            self._candidate(*record_id)
-            for record_id in self._queued
+            self._load_candidate(*record_id)
+            for record_id in self._queue
             if self._is_primary(*record_id)
         ]
         batch = list(filter(None, candidates))
-        self._queued = dict.fromkeys(candidate[:2] for candidate in batch)
+        self._queue = dict.fromkeys(candidate[:2] for candidate in batch)
         return batch
 
     def _is_primary(self, bucket_id: bytes, key: bytes) -> bool:
@@ -206,26 +206,28 @@ class TombstoneCollector(Task):
 
     def pending(self) -> int:
         """Return how many tombstones this node holds as an owner."""
-        return tombstone_index.count(self.records.engine.view())
+        return tombstone_index.count_tombstones(self.records.engine.view())
 
     def _next_rows(self) -> Iterator[tuple[bytes, bytes, bytes]]:
-        return islice(tombstone_index.walk(self.records.engine.view(), self._after), ROWS)
+        return islice(
+            tombstone_index.walk_tombstones(self.records.engine.view(), self._cursor), ROWS_AT_ONCE
+        )
 
     def _next_batch(self) -> list[PurgeCandidate]:
         """Scan for unqueued tombstones whose primary owner is this node."""
         batch = []
         rows = self._next_rows()
-        self._after = b""
+        self._cursor = b""
         for row_count, (position, bucket_id, key) in enumerate(rows, start=1):
-            is_new = (bucket_id, key) not in self._queued and self._is_primary(bucket_id, key)
-            if is_new and (candidate := self._candidate(bucket_id, key)):
+            is_new = (bucket_id, key) not in self._queue and self._is_primary(bucket_id, key)
+            if is_new and (candidate := self._load_candidate(bucket_id, key)):
                 batch.append(candidate)
-            if len(batch) + len(self._queued) >= BATCH or row_count >= ROWS:
-                self._after = position
+            if len(batch) + len(self._queue) >= BATCH or row_count >= ROWS_AT_ONCE:
+                self._cursor = position
                 break
         return batch
 
-    def _candidate(self, bucket_id: bytes, key: bytes) -> PurgeCandidate | None:
+    def _load_candidate(self, bucket_id: bytes, key: bytes) -> PurgeCandidate | None:
         """Return the key's purge candidate, or None if it cannot be purged now."""
         try:
             record = load_owned(self.records.engine.view(), bucket_id, key)
@@ -255,7 +257,7 @@ class TombstoneCollector(Task):
             self._failure = "replicas still differ, or hints are pending"
         if result is None or not result.agreed:
             return 0
-        purged_count = len(result.answers[-1])
+        purged_count = len(result.votes[-1])
         self._failure = ""
         self.purged += purged_count
         log.debug("{n} tombstones were deleted on all members", n=purged_count)
@@ -263,7 +265,7 @@ class TombstoneCollector(Task):
 
     def _set_wait_reason(self, reason: str) -> None:
         """Record why purging is blocked. A lasting reason is reported in `/v1/problems`."""
-        if reason != self.waits_for:
-            self.waits_for = reason
+        if reason != self.wait_reason:
+            self.wait_reason = reason
             if reason:
                 log.debug("Tombstones of deleted files are kept for now: {why}", why=reason)

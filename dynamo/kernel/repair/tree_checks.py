@@ -23,20 +23,20 @@ PAGE_ROWS = 512
 log = make_logger()
 
 
-class CheckedLeaves(NamedTuple):
+class LeafPage(NamedTuple):
     entries: list[IndexEntry]
     is_intact: bool
-    following: int
+    next_leaf: int
     """The first leaf of the next page, counted across partitions, or 0 at the end."""
 
 
-async def check_leaves(records: RecordStore, first_leaf: int) -> CheckedLeaves:
+async def check_leaves(records: RecordStore, first_leaf: int) -> LeafPage:
     """Verify a page of leaves. On a mismatch, reindex its keys and have the trees rebuilt."""
     trees = records.merkle_index
     if not trees.is_stored:
-        return CheckedLeaves([], True, 0)
+        return LeafPage([], True, 0)
     page = await records.preloader.call(
-        lambda: _compare(records.engine.view(), trees.shape, first_leaf)
+        lambda: _compare_leaves(records.engine.view(), trees.shape, first_leaf)
     )
     if not page.is_intact:
         log.warn("The stored Merkle trees do not match the key index and will be rebuilt.")
@@ -45,7 +45,7 @@ async def check_leaves(records: RecordStore, first_leaf: int) -> CheckedLeaves:
     return page
 
 
-def _compare(view: View, shape: TreeShape, first_leaf: int) -> CheckedLeaves:
+def _compare_leaves(view: View, shape: TreeShape, first_leaf: int) -> LeafPage:
     rows: list[tuple[bytes, IndexEntry]] = []
     end = shape.partitions * shape.leaves
     first_leaf = last_leaf = first_leaf % end
@@ -61,7 +61,7 @@ def _compare(view: View, shape: TreeShape, first_leaf: int) -> CheckedLeaves:
         is_intact = _has_equal_sums(view, shape, range(first_leaf, stop), rows)
     except Corrupt:
         is_intact = False
-    return CheckedLeaves([entry for _, entry in rows], is_intact, stop % end)
+    return LeafPage([entry for _, entry in rows], is_intact, stop % end)
 
 
 def _has_equal_sums(
@@ -83,6 +83,6 @@ def _has_equal_sums(
 def _reindex(entries: list[IndexEntry], txn: Transaction, effects: CommitEffects) -> None:
     stored_trees.invalidate(txn)
     for entry in entries:
-        row = record_rows.look(txn, record_rows.RECORDS, entry.bucket_id, entry.key)
+        row = record_rows.read_stored(txn, record_rows.RECORDS, entry.bucket_id, entry.key)
         if not row.is_corrupt:
             key_index.update_index(effects, entry.bucket_id, entry.key, None, row.record)

@@ -16,7 +16,7 @@ from twisted.internet.defer import TimeoutError
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from dynamo.errors import Corrupt, Overloaded, PeerBroke, StorageFault
+from dynamo.errors import Corrupt, Overloaded, PeerProtocolError, StorageFault
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.bucket import PAGE_BUCKETS_MAX, Bucket, first_page
 from dynamo.kernel.storage.bucket_table import BucketTable
@@ -31,14 +31,14 @@ from dynamo.kernel.wire.peer_messages import (
     BucketsReply,
 )
 
-LISTED_MAX = 1500
+RANGE_STATES_MAX = 1500
 """A range with more states is split before its states are compared."""
 
-STORE_S = 0.3
+STORE_TIMEOUT_S = 0.3
 """Seconds after which new bucket metadata takes effect even if it is not persisted yet."""
 
 BULK_STATES = 100
-BULK_STORE_S = 5.0
+BULK_STORE_TIMEOUT_S = 5.0
 """The same for more than `BULK_STATES` changes, so that a long transfer waits for the disk."""
 
 
@@ -53,15 +53,15 @@ def list_difference(table: BucketTable, op: BucketDifference) -> BucketDifferenc
     """Answer `BucketDifference`."""
     try:
         if table.is_indexed:
-            return _compare(table, table.engine.view(), op)
+            return _compare_range(table, table.engine.view(), op)
     except Corrupt as error:
         table.drop_index(error)
     return BucketDifferenceReply(is_indexed=False)
 
 
-def _compare(table: BucketTable, view: View, op: BucketDifference) -> BucketDifferenceReply:
+def _compare_range(table: BucketTable, view: View, op: BucketDifference) -> BucketDifferenceReply:
     if op.digests is None or not (op.start or _is_listable(view, op.prefix)):
-        ranges = BY_NAME.split(view, op.prefix)
+        ranges = BY_NAME.split_range(view, op.prefix)
         return BucketDifferenceReply(tuple((prefix, ranges[prefix].digest) for prefix in ranges))
     peer_digests = set(op.digests)
 
@@ -77,7 +77,7 @@ def _compare(table: BucketTable, view: View, op: BucketDifference) -> BucketDiff
 
 
 def _is_listable(view: View, prefix: str) -> bool:
-    return len(prefix) >= BY_NAME.depth or BY_NAME.read_sum(view, prefix).items <= LISTED_MAX
+    return len(prefix) >= BY_NAME.depth or BY_NAME.read_sum(view, prefix).items <= RANGE_STATES_MAX
 
 
 @attrs.define(eq=False)
@@ -93,7 +93,7 @@ class BucketSync:
     _on_update: Callable[[], object] = lambda: None
     """Called whenever the peer turns out to have a newer state."""
 
-    _listed: dict[str, Bucket] | None = attrs.field(default=None, init=False)
+    _peer_states: dict[str, Bucket] | None = attrs.field(default=None, init=False)
     """The peer's whole table, if it was listed."""
 
     async def pull(self) -> None:
@@ -106,11 +106,13 @@ class BucketSync:
         while True:
             reply = await self._peer.call(BucketList(after))
             if reply.buckets and reply.buckets[-1].name <= after:
-                raise PeerBroke(self._peer.name, "lists the same buckets and keys again and again")
+                raise PeerProtocolError(
+                    self._peer.name, "lists the same buckets and keys again and again"
+                )
             await self._merge(reply.buckets)
             peer_states.update((state.name, state) for state in reply.buckets)
             if reply.done or not reply.buckets:
-                self._listed = peer_states
+                self._peer_states = peer_states
                 return
             if not after and not is_large and await self._pull_range(""):
                 return
@@ -123,10 +125,10 @@ class BucketSync:
         """
         after = ""
         with suppress(StorageFault):
-            while self._listed is not None:
+            while self._peer_states is not None:
                 page = list_page(self._table, after)
                 missing_states = [
-                    state for state in page.buckets if self._listed.get(state.name) != state
+                    state for state in page.buckets if self._peer_states.get(state.name) != state
                 ]
                 if missing_states:
                     await self._peer.call(BucketMerge(tuple(missing_states)))
@@ -140,7 +142,7 @@ class BucketSync:
         try:
             if not (self._has_ranges and self._table.is_indexed):
                 return False
-            request = self._describe(prefix, digest)
+            request = self._make_request(prefix, digest)
         except Corrupt as error:
             self._table.drop_index(error)
             return False
@@ -153,7 +155,9 @@ class BucketSync:
                 break
             request = BucketDifference(prefix, request.digests, reply.following)
         if reply.following or not all(_is_child(prefix, child) for child, _ in reply.ranges):
-            raise PeerBroke(self._peer.name, "lists the same buckets and keys again and again")
+            raise PeerProtocolError(
+                self._peer.name, "lists the same buckets and keys again and again"
+            )
         # Concurrent exchanges with several members take the ranges in different orders, and thus
         # share the work.
         for child, child_digest in sorted(reply.ranges, key=lambda pair: self._rank(pair[0])):
@@ -161,7 +165,7 @@ class BucketSync:
                 return False
         return reply.is_indexed
 
-    def _describe(self, prefix: str, digest: int | None) -> BucketDifference | None:
+    def _make_request(self, prefix: str, digest: int | None) -> BucketDifference | None:
         """Return the request for a range, or None if it has this digest. Raises `Corrupt`."""
         view = self._table.engine.view()
         if BY_NAME.read_sum(view, prefix).digest == digest:
@@ -176,19 +180,19 @@ class BucketSync:
 
     async def _merge(self, states: Sequence[Bucket]) -> None:
         updates = self._select_updates(states)
-        unstored_states = self._table.unstored
+        unstored_states = self._table.uncommitted
         if any(unstored_states.get(state.name) != state for state in updates):
             self._on_update()
         if len(updates) <= BULK_STATES:
-            await self._store(updates, STORE_S)
+            await self._store(updates, STORE_TIMEOUT_S)
             return
         is_contended = self._table.bulk_merges.locked
         async with self._table.bulk_merges:
             updates = self._select_updates(updates) if is_contended else updates
-            await self._store(updates, BULK_STORE_S)
+            await self._store(updates, BULK_STORE_TIMEOUT_S)
 
     def _select_updates(self, states: Sequence[Bucket]) -> list[Bucket]:
-        pairs = ((state, self._table.stored(state.name)) for state in states)
+        pairs = ((state, self._table.get_committed(state.name)) for state in states)
         return [
             state
             for state, local_state in pairs
@@ -203,7 +207,7 @@ class BucketSync:
             if updates:
                 await self._table.merge(updates).addTimeout(timeout_s, self._clock)
         except (StorageFault, Overloaded, TimeoutError):
-            self._table.hold(updates)
+            self._table.apply_uncommitted(updates)
 
 
 def _is_child(prefix: str, child: str) -> bool:

@@ -15,30 +15,30 @@ from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import PeerReply
 from dynamo.runtime.byte_source import LARGE_READ
 
-VERIFIED_AT_ONCE = 8
+VERIFY_BATCH = 8
 """The limit on chunks per verification request."""
 
 
 async def find_unverified(target: Replica, digests: Sequence[bytes]) -> list[bytes]:
     """Make `target` read chunks. Return those that it lacks, cannot read, or finds corrupt."""
     bad_digests: list[bytes] = []
-    for offset in range(0, len(digests), VERIFIED_AT_ONCE):
-        batch = tuple(digests[offset : offset + VERIFIED_AT_ONCE])
+    for offset in range(0, len(digests), VERIFY_BATCH):
+        batch = tuple(digests[offset : offset + VERIFY_BATCH])
         try:
             reply = await target.call(peer_messages.ChunksVerify(batch))
         except PeerRefused:  # An older release verifies only the chunks that it sends.
-            reply = peer_messages.ChunksReply(tuple(await read_each(target, batch)))
+            reply = peer_messages.ChunksReply(tuple(await find_unreadable(target, batch)))
         bad_digests += reply.digests
     return bad_digests
 
 
-async def answer_verify(holder: Replica, op: peer_messages.ChunksVerify) -> PeerReply:
+async def handle_verify(holder: Replica, op: peer_messages.ChunksVerify) -> PeerReply:
     """Answer a request to verify chunks. Those beyond the limit count as not verified."""
-    bad_digests = await read_each(holder, op.digests[:VERIFIED_AT_ONCE])
-    return peer_messages.ChunksReply((*bad_digests, *op.digests[VERIFIED_AT_ONCE:]))
+    bad_digests = await find_unreadable(holder, op.digests[:VERIFY_BATCH])
+    return peer_messages.ChunksReply((*bad_digests, *op.digests[VERIFY_BATCH:]))
 
 
-async def read_each(holder: Replica, digests: Sequence[bytes]) -> list[bytes]:
+async def find_unreadable(holder: Replica, digests: Sequence[bytes]) -> list[bytes]:
     """Read chunks one after another. Return those that `holder` does not have intact."""
     bad_digests = []
     for digest in digests:

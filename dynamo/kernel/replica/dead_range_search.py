@@ -38,13 +38,13 @@ class DeadRangeSearch:
     records: RecordStore
     read_dependencies: ReadDependencies
 
-    def answer(self, op: FindDeadRange) -> DeadRangeReply | Deferred[DeadRangeReply]:
+    def handle(self, op: FindDeadRange) -> DeadRangeReply | Deferred[DeadRangeReply]:
         """Serve a request. On a slow disk, first preload its records in a reader thread."""
         if not self.records.preloader.is_needed:
-            return self._answer(op)
+            return self._search(op)
         after = self.records.dead_ranges.skip(op.bucket_id, op.rule, op.after)
         preload = self.records.preloader.load(partial(self._preload, op, after))
-        return preload.addCallback(lambda _: self._answer(op))
+        return preload.addCallback(lambda _: self._search(op))
 
     def _preload(self, op: FindDeadRange, after: bytes) -> None:
         clock = self.records.preloader.seconds
@@ -54,7 +54,7 @@ class DeadRangeSearch:
             if is_done or clock() > deadline:
                 break
 
-    def _answer(self, op: FindDeadRange) -> DeadRangeReply:
+    def _search(self, op: FindDeadRange) -> DeadRangeReply:
         awaited_members = self.read_dependencies.members_awaited_for_listing(
             op.bucket_id, op.strict
         )
@@ -66,7 +66,7 @@ class DeadRangeSearch:
             position, is_done = self._read_batch(op, cache.skip(op.bucket_id, op.rule, position))
             if is_done or preloader.seconds() > started_at + SEARCH_S:
                 break
-        preloader.note_read(started_at)
+        preloader.record_read(started_at)
         cache.add(op.bucket_id, op.rule, op.after, position)
         return DeadRangeReply(position, is_done, awaited_members)
 

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.quorum.poll import ScatterGather
 from dynamo.kernel.wire.message import PeerRequest, Reply
 
 T = TypeVar("T")
@@ -19,14 +19,14 @@ async def gather_replies(
     clock: IReactorTime, calls: Mapping[str, Deferred[T]], timeout_s: float
 ) -> tuple[dict[str, T], dict[str, BaseException]]:
     """Return the responses and errors by member, omitting members that exceed the timeout."""
-    requests = Poll[str, T](clock)
+    requests = ScatterGather[str, T](clock)
     for name, call in calls.items():
-        requests.ask(name, call)
+        requests.track(name, call)
     await requests.wait(timeout_s)
-    return dict(requests.answers), dict(requests.errors)
+    return dict(requests.responses), dict(requests.errors)
 
 
-async def ask_members(
+async def query_members(
     view: ClusterView,
     clock: IReactorTime,
     names: Iterable[str],

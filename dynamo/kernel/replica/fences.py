@@ -21,15 +21,15 @@ class RequestFences:
 
     by_name: dict[str, MessageOrigin] = attrs.field(factory=dict)
 
-    refused: int = 0
+    refused_count: int = 0
 
     def raise_fence(self, fence: MessageOrigin) -> None:
         """Reject all future requests of this member that are older than `fence`."""
         old_fence = self.by_name.get(fence.name)
-        if old_fence is None or _order(fence) > _order(old_fence):
+        if old_fence is None or _sort_key(fence) > _sort_key(old_fence):
             self.by_name[fence.name] = fence
 
-    def allows(self, origin: MessageOrigin | None) -> bool:
+    def admit(self, origin: MessageOrigin | None) -> bool:
         """Return False if the sender abandoned this request before it raised its fence.
 
         A request without an origin does not come from a member and is allowed.
@@ -41,9 +41,9 @@ class RequestFences:
         is_same_boot = origin.incarnation == fence.incarnation and origin.boot == fence.boot
         if is_same_boot and origin.number >= fence.number:
             return True
-        self.refused += 1
+        self.refused_count += 1
         return False
 
 
-def _order(origin: MessageOrigin) -> tuple[int, int]:
+def _sort_key(origin: MessageOrigin) -> tuple[int, int]:
     return (origin.incarnation, origin.number)

@@ -18,7 +18,7 @@ from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.quorum.latency import PeerLatency
 from dynamo.kernel.replica.bucket_sync import list_difference, list_page
-from dynamo.kernel.replica.chunk_verification import answer_verify
+from dynamo.kernel.replica.chunk_verification import handle_verify
 from dynamo.kernel.replica.dead_range_search import DeadRangeSearch
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.record_verification import verify_records
@@ -29,7 +29,7 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import merge_damaged, verify_record
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 from dynamo.kernel.wire import peer_messages
-from dynamo.kernel.wire.error_codec import AGAIN, encode_error
+from dynamo.kernel.wire.error_codec import RETRY_REPLY, encode_error
 from dynamo.kernel.wire.message import AnyRequest, PeerReply, PeerRequest, Reply
 
 Handler = Callable[[Any], Any]
@@ -55,23 +55,23 @@ class LocalReplica:
     def __attrs_post_init__(self) -> None:
         dead_ranges = DeadRangeSearch(self._records, self._read_dependencies)
         self.handlers: dict[type[AnyRequest], Handler] = {
-            peer_messages.Read: self._read,
-            peer_messages.Merge: self._merge,
-            peer_messages.MergeDamaged: self._merge_damaged,
-            peer_messages.Scan: ScanResponder(self._records, self._read_dependencies).answer,
-            peer_messages.FindDeadRange: dead_ranges.answer,
-            peer_messages.BucketRead: self._bucket_read,
-            peer_messages.BucketMerge: self._bucket_merge,
-            peer_messages.BucketList: self._bucket_list,
+            peer_messages.Read: self._handle_read,
+            peer_messages.Merge: self._handle_merge,
+            peer_messages.MergeDamaged: self._handle_merge_damaged,
+            peer_messages.Scan: ScanResponder(self._records, self._read_dependencies).handle,
+            peer_messages.FindDeadRange: dead_ranges.handle,
+            peer_messages.BucketRead: self._handle_bucket_read,
+            peer_messages.BucketMerge: self._handle_bucket_merge,
+            peer_messages.BucketList: self._handle_bucket_list,
             peer_messages.BucketDifference: partial(list_difference, self._buckets),
-            peer_messages.BucketSizes: self._bucket_sizes,
-            peer_messages.ChunksMissing: self._chunks_missing,
-            peer_messages.ChunkListRead: partial(self._when_loaded, self._chunk_list),
-            peer_messages.ChunksVerify: self._chunks_verify,
-            peer_messages.RecordsVerify: self._records_verify,
-            peer_messages.ChunksDiscard: self._chunks_discard,
-            peer_messages.Inspect: partial(self._when_loaded, self._inspect),
-            peer_messages.StampRead: partial(self._when_loaded, self._stamp),
+            peer_messages.BucketSizes: self._handle_bucket_sizes,
+            peer_messages.ChunksMissing: self._handle_chunks_missing,
+            peer_messages.ChunkListRead: partial(self._when_loaded, self._handle_chunk_list),
+            peer_messages.ChunksVerify: self._handle_chunks_verify,
+            peer_messages.RecordsVerify: self._handle_records_verify,
+            peer_messages.ChunksDiscard: self._handle_chunks_discard,
+            peer_messages.Inspect: partial(self._when_loaded, self._handle_inspect),
+            peer_messages.StampRead: partial(self._when_loaded, self._handle_stamp_read),
         }
 
     @property
@@ -79,23 +79,23 @@ class LocalReplica:
         return False
 
     def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
-        return maybeDeferred(self.handlers.get(type(op), _refuse), op)
+        return maybeDeferred(self.handlers.get(type(op), _reject_unhandled), op)
 
-    def answer(self, ops: Sequence[AnyRequest]) -> Replies:
+    def handle_batch(self, ops: Sequence[AnyRequest]) -> Replies:
         """Handle a peer's batch. Each failed request gets an `ErrorReply`.
 
         All merges share one job, which amortizes the overhead of small writes.
         """
         merges = [op for op in ops if type(op) is peer_messages.Merge and not op.hint_for]
         if len(merges) < 2:
-            return self._answer_each(ops)
+            return self._handle_separately(ops)
         # Cancellation only affects `outcome`; the merges continue.
         outcome: Deferred[list[PeerReply]] = Deferred()
         if len(merges) == len(ops):
             self._merge_together(merges).chainDeferred(outcome)
             return outcome
         merge_ids = set(map(id, merges))
-        replies = self._answer_each([op for op in ops if id(op) not in merge_ids])
+        replies = self._handle_separately([op for op in ops if id(op) not in merge_ids])
         other_replies = replies if isinstance(replies, Deferred) else succeed(replies)
 
         def restore_order(reply_lists: list[list[PeerReply]]) -> list[PeerReply]:
@@ -112,30 +112,33 @@ class LocalReplica:
         """Write several merges in one job. Fire with one reply for each."""
 
         def make_replies(outcomes: list[Record | DynamoError]) -> list[PeerReply]:
-            return [self._merged(outcome, op) for op, outcome in zip(merges, outcomes, strict=True)]
+            return [
+                self._finish_merge(outcome, op)
+                for op, outcome in zip(merges, outcomes, strict=True)
+            ]
 
         def merge_separately(_: Failure) -> Replies:
             # The shared job failed, perhaps on a full disk. Individual merges may succeed.
-            return self._answer_each(merges)
+            return self._handle_separately(merges)
 
         commit = self._records.merge_all(
             [(op.bucket_id, op.key, op.record, self._keeps_latest(op)) for op in merges]
         )
         return commit.addCallbacks(make_replies, merge_separately)
 
-    def _answer_each(self, ops: Sequence[AnyRequest]) -> Replies:
+    def _handle_separately(self, ops: Sequence[AnyRequest]) -> Replies:
         """Answer the requests one by one. A failure becomes an `ErrorReply`."""
         replies: list[Any] = []
         pending_replies: dict[int, Deferred[PeerReply]] = {}
         for index, op in enumerate(ops):
             try:
-                reply = self.handlers.get(type(op), _refuse)(op)
+                reply = self.handlers.get(type(op), _reject_unhandled)(op)
             except Exception:
-                reply = _fault(Failure())
+                reply = _error_reply(Failure())
             replies.append(reply)
             if not isinstance(reply, PeerReply):  # Most handlers are synchronous.
                 pending_replies[index] = reply
-        return _when_complete(replies, pending_replies) if pending_replies else replies
+        return _gather_replies(replies, pending_replies) if pending_replies else replies
 
     def read_chunk(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         return self._records.chunks.read(digest, start, stop).addErrback(
@@ -152,7 +155,7 @@ class LocalReplica:
         uses_reserve: bool = False,
     ) -> Deferred[None]:
         records = self._records
-        records.free(records.uses.add_upload(digest, upload))
+        records.free_chunks(records.pins.add_upload(digest, upload))
 
         def write(is_referenced: bool) -> Deferred[None]:
             # A new chunk is flushed when its record arrives. No record follows the repair of a
@@ -165,25 +168,25 @@ class LocalReplica:
                 defers_sync=not is_referenced,
             )
 
-        if digest in records.removing:
+        if digest in records.deleting_chunks:
             # Wait for the delete in progress, which may not have seen the pin.
             removal = records.committer.between_commits(lambda: None)
             reference_check = removal.addCallback(lambda _: records.is_referenced(digest))
         else:
             reference_check = records.is_referenced(digest)
         chunk_write = reference_check.addCallback(write)
-        chunk_write.addCallback(self._written, digest)
+        chunk_write.addCallback(self._on_chunk_written, digest)
         return chunk_write.addErrback(self._handle_write_error, digest, upload)
 
-    def _written(self, _: None, digest: bytes) -> None:
+    def _on_chunk_written(self, _: None, digest: bytes) -> None:
         for watcher in self._records.damage_watchers:
             watcher.chunk_intact(digest)
 
     def _handle_write_error(self, failure: Failure, digest: bytes, upload_id: bytes) -> Failure:
-        uses = self._records.uses
-        self._records.free(uses.end_upload([digest], upload_id))
+        uses = self._records.pins
+        self._records.free_chunks(uses.end_upload([digest], upload_id))
         if failure.check(StorageFull):
-            self._records.free(uses.note_full())
+            self._records.free_chunks(uses.handle_disk_full())
         return failure
 
     def _handle_read_error(self, failure: Failure, digest: bytes) -> Failure:
@@ -194,17 +197,17 @@ class LocalReplica:
             raise StorageFault(str(failure.value))
         return failure
 
-    def _read(self, op: peer_messages.Read) -> PeerReply | Deferred[PeerReply]:
+    def _handle_read(self, op: peer_messages.Read) -> PeerReply | Deferred[PeerReply]:
         if op.is_background and op.full:
-            return Deferred.fromCoroutine(self._read_back(op))
+            return Deferred.fromCoroutine(self._read_from_device(op))
         outcome = self._records.fetch(
-            op.bucket_id, op.key, whole=op.full, replaces=op.replaces, brief=op.brief
+            op.bucket_id, op.key, with_body=op.full, replaces=op.replaces, brief=op.brief
         )
         if isinstance(outcome, Record):
             return self._read_reply(outcome, op)
         return outcome.addCallback(self._read_reply, op)
 
-    async def _read_back(self, op: peer_messages.Read) -> PeerReply:
+    async def _read_from_device(self, op: peer_messages.Read) -> PeerReply:
         """Answer a read after which the sender may erase its copy, so the cache is no proof."""
         await verify_record(self._records, op.bucket_id, op.key)  # Rewrites decayed rows.
         return self._read_reply(self._records.read(op.bucket_id, op.key), op)
@@ -217,8 +220,8 @@ class LocalReplica:
         """Answer a request about one key as soon as its record is in memory."""
         return self._records.when_loaded([(op.bucket_id, op.key)], partial(handler, op))
 
-    def _stamp(self, op: peer_messages.StampRead) -> PeerReply:
-        record, is_lost = self._records.read_replaced(op.bucket_id, op.key, whole=False)
+    def _handle_stamp_read(self, op: peer_messages.StampRead) -> PeerReply:
+        record, is_lost = self._records.read_replaced(op.bucket_id, op.key, with_body=False)
         # The hybrid clock is an upper bound on the timestamp of a lost version.
         stamp = self._hybrid.last if is_lost else 0
         for version in record.versions:
@@ -227,99 +230,101 @@ class LocalReplica:
         is_current = not self._read_dependencies.has_missed_writes
         return peer_messages.StampReply(stamp, knows_write, is_current=is_current)
 
-    def _merge(self, op: peer_messages.Merge) -> Deferred[PeerReply]:
+    def _handle_merge(self, op: peer_messages.Merge) -> Deferred[PeerReply]:
         keeps_latest = self._keeps_latest(op)
         if op.hint_for:
-            commit = self._records.store_for_other(
+            commit = self._records.store_fallback(
                 op.hint_for, op.bucket_id, op.key, op.record, latest=keeps_latest
             )
         else:
             commit = self._records.merge(op.bucket_id, op.key, op.record, latest=keeps_latest)
-        return commit.addCallback(self._merged, op)
+        return commit.addCallback(self._finish_merge, op)
 
-    def _merge_damaged(self, op: peer_messages.MergeDamaged) -> Deferred[PeerReply]:
+    def _handle_merge_damaged(self, op: peer_messages.MergeDamaged) -> Deferred[PeerReply]:
         merge = peer_messages.Merge(op.bucket_id, op.key, op.record, op.latest)
         merge_args = (op.bucket_id, op.key, op.record, self._keeps_latest(merge))
         commit = Deferred.fromCoroutine(merge_damaged(self._records, merge_args, op.lost))
-        return commit.addCallback(self._merged, merge)
+        return commit.addCallback(self._finish_merge, merge)
 
     def _keeps_latest(self, op: peer_messages.Merge) -> bool:
         """Return True if last-write-wins applies. The sender's bucket state may be stale."""
         return op.latest and self._buckets.may_keep_latest(op.bucket_id)
 
-    def _merged(self, outcome: Record | DynamoError, op: peer_messages.Merge) -> PeerReply:
+    def _finish_merge(self, outcome: Record | DynamoError, op: peer_messages.Merge) -> PeerReply:
         if isinstance(outcome, DynamoError):
             return encode_error(outcome)
-        self._reserver.settle((op.bucket_id, op.key), outcome)
+        self._reserver.release_stored((op.bucket_id, op.key), outcome)
         if op.bucket_id in self._buckets.retained:
             return peer_messages.MergeReply({})  # This tells the sender that the bucket is deleted.
         return peer_messages.MergeReply(outcome.context)
 
-    def _bucket_read(self, op: peer_messages.BucketRead) -> PeerReply:
-        return peer_messages.BucketsReply((self._buckets.stored(op.name),), stamp=self._hybrid.last)
+    def _handle_bucket_read(self, op: peer_messages.BucketRead) -> PeerReply:
+        return peer_messages.BucketsReply(
+            (self._buckets.get_committed(op.name),), stamp=self._hybrid.last
+        )
 
-    def _bucket_merge(self, op: peer_messages.BucketMerge) -> Deferred[PeerReply]:
+    def _handle_bucket_merge(self, op: peer_messages.BucketMerge) -> Deferred[PeerReply]:
         commit = self._buckets.merge(op.buckets)
         return commit.addCallback(lambda states: peer_messages.BucketsReply(tuple(states)))
 
-    def _bucket_list(self, op: peer_messages.BucketList) -> PeerReply:
+    def _handle_bucket_list(self, op: peer_messages.BucketList) -> PeerReply:
         return list_page(self._buckets, op.after)
 
-    def _bucket_sizes(self, op: peer_messages.BucketSizes) -> PeerReply:
+    def _handle_bucket_sizes(self, op: peer_messages.BucketSizes) -> PeerReply:
         is_complete = not self._read_dependencies.has_missed_writes
         records = self._records
         return peer_messages.BucketSizesReply(
             records.list_sizes(), is_complete, records.list_hidden()
         )
 
-    def _chunk_list(self, op: peer_messages.ChunkListRead) -> PeerReply:
+    def _handle_chunk_list(self, op: peer_messages.ChunkListRead) -> PeerReply:
         chunk_list = self._records.chunks_of(op.bucket_id, op.key, op.version, op.start, op.stop)
         return peer_messages.ChunkListReply(chunk_list)
 
-    def _records_verify(self, op: peer_messages.RecordsVerify) -> Deferred[PeerReply]:
+    def _handle_records_verify(self, op: peer_messages.RecordsVerify) -> Deferred[PeerReply]:
         return Deferred.fromCoroutine(verify_records(self._records, self._tree_responder.share, op))
 
-    def _chunks_verify(self, op: peer_messages.ChunksVerify) -> Deferred[PeerReply]:
-        return Deferred.fromCoroutine(answer_verify(self, op))
+    def _handle_chunks_verify(self, op: peer_messages.ChunksVerify) -> Deferred[PeerReply]:
+        return Deferred.fromCoroutine(handle_verify(self, op))
 
-    def _chunks_missing(self, op: peer_messages.ChunksMissing) -> Deferred[PeerReply]:
+    def _handle_chunks_missing(self, op: peer_messages.ChunksMissing) -> Deferred[PeerReply]:
         return Deferred.fromCoroutine(self._find_missing(op))
 
     async def _find_missing(self, op: peer_messages.ChunksMissing) -> PeerReply:
         records = self._records
         if op.upload:
-            records.uses.renew_upload(op.upload)
+            records.pins.renew_upload(op.upload)
             for digest in op.digests:
-                records.free(records.uses.add_upload(digest, op.upload))
+                records.free_chunks(records.pins.add_upload(digest, op.upload))
             # Wait for deletes in progress, so that every chunk found is protected by its pin.
             await records.committer.between_commits(lambda: None)
         if staged_chunks := records.chunks.find_pending(op.digests):
-            await records.flushes.wait(staged_chunks)  # This occupies no reader thread.
+            await records.flush_queue.wait(staged_chunks)  # This occupies no reader thread.
         missing_digests = await records.preloader.run(partial(records.missing_chunks, op.digests))
         return peer_messages.ChunksReply(missing_digests)
 
-    def _chunks_discard(self, op: peer_messages.ChunksDiscard) -> PeerReply:
-        self._records.uses.end_upload(op.digests, op.upload)
+    def _handle_chunks_discard(self, op: peer_messages.ChunksDiscard) -> PeerReply:
+        self._records.pins.end_upload(op.digests, op.upload)
         # Delete in the background, so that a large file does not delay this batch's writes.
-        self._records.free(op.digests)
+        self._records.free_chunks(op.digests)
         return peer_messages.ChunksReply(())
 
-    def _inspect(self, op: peer_messages.Inspect) -> PeerReply:
+    def _handle_inspect(self, op: peer_messages.Inspect) -> PeerReply:
         owned_record, hinted_record, targets = self._records.read_owned_and_held(
-            op.bucket_id, op.key, whole=False
+            op.bucket_id, op.key, with_body=False
         )
         compared_at = self._tree_responder.last_compared(op.bucket_id, op.key)
         return peer_messages.InspectReply(owned_record, hinted_record, targets, compared_at)
 
 
-def _when_complete(
+def _gather_replies(
     replies: list[PeerReply], pending_replies: dict[int, Deferred[PeerReply]]
 ) -> Deferred[list[PeerReply]]:
     """Fill `replies` with the `pending_replies` by index, and fire once all have arrived."""
     outcome: Deferred[list[PeerReply]] = Deferred()
 
     def on_result(result: PeerReply | Failure, index: int) -> None:
-        replies[index] = _fault(result) if isinstance(result, Failure) else result
+        replies[index] = _error_reply(result) if isinstance(result, Failure) else result
         del pending_replies[index]
         if not pending_replies and not outcome.called:
             outcome.callback(replies)
@@ -329,12 +334,12 @@ def _when_complete(
     return outcome
 
 
-def _refuse(op: AnyRequest) -> PeerReply:
+def _reject_unhandled(op: AnyRequest) -> PeerReply:
     """Reject a request whose handler is not registered yet."""
     raise NotReady(f"This node cannot answer {type(op).__name__} requests yet.")
 
 
-def _fault(failure: Failure) -> PeerReply:
+def _error_reply(failure: Failure) -> PeerReply:
     error = failure.value
     if isinstance(error, DynamoError):
         return encode_error(error)
@@ -346,7 +351,7 @@ REPLIES_BYTES_MAX = 16 * 1024 * 1024
 
 
 def fit_replies(replies: Sequence[PeerReply]) -> Sequence[PeerReply]:
-    """Replace the responses that exceed the batch size limit with `AGAIN`.
+    """Replace the responses that exceed the batch size limit with `RETRY_REPLY`.
 
     The peer retries those requests. The first response is always kept, to guarantee progress.
     """
@@ -357,7 +362,7 @@ def fit_replies(replies: Sequence[PeerReply]) -> Sequence[PeerReply]:
     for reply in replies:
         reply_size = reply.payload_bytes()
         if reply_size and fitted_replies and size + reply_size > REPLIES_BYTES_MAX:
-            fitted_replies.append(AGAIN)
+            fitted_replies.append(RETRY_REPLY)
             continue
         size += reply_size
         fitted_replies.append(reply)

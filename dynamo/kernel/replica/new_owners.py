@@ -15,8 +15,8 @@ from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 
 
 @attrs.define(eq=False)
-class NewOwners:
-    """The buckets whose files this node may still lack (`BucketTable.spreading`)."""
+class NewOwnerTracker:
+    """The buckets whose files this node may still lack (`BucketTable.previous_copies`)."""
 
     view: ClusterView
     buckets: BucketTable
@@ -24,10 +24,10 @@ class NewOwners:
     exchanges: ExchangeHistory
     """The results of this node's anti-entropy comparisons."""
 
-    _basis: tuple[str, int] = ("", 0)
-    """The versions of the ring and of `exchanges` for which `_missing` is valid."""
+    _cache_versions: tuple[str, int] = ("", 0)
+    """The versions of the ring and of `exchanges` for which `_unsynced_cache` is valid."""
 
-    _missing: dict[tuple[int, int], tuple[str, ...]] = attrs.field(factory=dict)
+    _unsynced_cache: dict[tuple[int, int], tuple[str, ...]] = attrs.field(factory=dict)
     """A cache of the unsynchronized previous owners, by (old, new) replication factor."""
 
     def copies_changed(self, bucket_id: bytes) -> None:
@@ -37,46 +37,50 @@ class NewOwners:
 
     def owners_with_missed_writes(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
         """Return a key's previous owners that this node has not synchronized with yet."""
-        old_copies = self.buckets.spreading.get(bucket_id)
+        old_copies = self.buckets.previous_copies.get(bucket_id)
         if old_copies is None:
             return ()
         copies = self.merkle_index.copies_of(bucket_id)
-        return self._unsettled(self.view.ring.partition(bucket_id, key), old_copies, copies)
+        return self._unsynced_in_partition(
+            self.view.ring.partition(bucket_id, key), old_copies, copies
+        )
 
-    def any_missing_from(self, bucket_id: bytes) -> tuple[str, ...]:
+    def unsynced_owners(self, bucket_id: bytes) -> tuple[str, ...]:
         """Return a bucket's previous owners that this node has not synchronized with yet."""
-        old_copies = self.buckets.spreading.get(bucket_id)
+        old_copies = self.buckets.previous_copies.get(bucket_id)
         if old_copies is None:
             return ()
         ring = self.view.ring
         cache_key = (old_copies, self.merkle_index.copies_of(bucket_id))
-        if self._basis != (ring.version, self.exchanges.version):
-            self._basis = (ring.version, self.exchanges.version)
-            self._missing.clear()
-        if cache_key not in self._missing:
+        if self._cache_versions != (ring.version, self.exchanges.version):
+            self._cache_versions = (ring.version, self.exchanges.version)
+            self._unsynced_cache.clear()
+        if cache_key not in self._unsynced_cache:
             names: dict[str, None] = {}
             for partition in range(ring.partitions):
-                names.update(dict.fromkeys(self._unsettled(partition, *cache_key)))
-            self._missing[cache_key] = tuple(names)
-        return self._missing[cache_key]
+                names.update(dict.fromkeys(self._unsynced_in_partition(partition, *cache_key)))
+            self._unsynced_cache[cache_key] = tuple(names)
+        return self._unsynced_cache[cache_key]
 
     def sources(self, partition: int, copies: int) -> list[tuple[tuple[str, ...], tuple[str, ...]]]:
         """For each bucket being re-replicated, return the partition's previous owners, and those
         among them that this node has not synchronized with."""
         owners = self.view.ring.owners(partition, copies)
         return [
-            (owners[:old_copies], self._unsettled(partition, old_copies, copies))
-            for bucket_id, old_copies in self.buckets.spreading.items()
+            (owners[:old_copies], self._unsynced_in_partition(partition, old_copies, copies))
+            for bucket_id, old_copies in self.buckets.previous_copies.items()
             if self.merkle_index.copies_of(bucket_id) == copies
         ]
 
     async def settle(self) -> None:
         """End the re-replication of buckets that are complete or deleted."""
-        for bucket_id in sorted(self.buckets.spreading):
-            if bucket_id not in self.buckets.by_id or not self.any_missing_from(bucket_id):
-                await self.buckets.end_spreading(bucket_id)
+        for bucket_id in sorted(self.buckets.previous_copies):
+            if bucket_id not in self.buckets.by_id or not self.unsynced_owners(bucket_id):
+                await self.buckets.end_rereplication(bucket_id)
 
-    def _unsettled(self, partition: int, old_copies: int, copies: int) -> tuple[str, ...]:
+    def _unsynced_in_partition(
+        self, partition: int, old_copies: int, copies: int
+    ) -> tuple[str, ...]:
         """Return a partition's unsynchronized previous owners, if this node is a new owner."""
         owners = self.view.ring.owners(partition, copies)
         local_name = self.view.name

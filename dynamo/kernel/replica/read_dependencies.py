@@ -22,7 +22,7 @@ import attrs
 from dynamo.errors import NotReady
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.quorum.counting import majority
-from dynamo.kernel.replica.new_owners import NewOwners
+from dynamo.kernel.replica.new_owners import NewOwnerTracker
 from dynamo.kernel.ring.recovery import Pair, RecoveryProgress
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.state.node_state import NodeState
@@ -37,21 +37,21 @@ class ReadDependencies:
     node_state: NodeState
 
     state: RecoveryProgress
-    new_owners: NewOwners
-    _of_bucket: dict[object, tuple[str, ...]] = attrs.field(factory=dict)
-    """Caches the last result of `_lost_of_bucket`, which iterates over all partitions."""
+    new_owners: NewOwnerTracker
+    _recovery_cache: dict[object, tuple[str, ...]] = attrs.field(factory=dict)
+    """Caches the last result of `_recovery_sources`, which iterates over all partitions."""
 
     @property
     def has_missed_writes(self) -> bool:
         """True if other members have writes that this node should have and does not."""
-        return not self._has_all or bool(self.view.hint_holders())
+        return not self._has_all_data or bool(self.view.hint_holders())
 
     @property
-    def _has_all(self) -> bool:
+    def _has_all_data(self) -> bool:
         """True unless disk recovery, re-replication or a missed ring change is pending."""
         return (
             self.node_state.has_all_data
-            and not self.new_owners.buckets.spreading
+            and not self.new_owners.buckets.previous_copies
             and (self.view.second_ring is None or not self.view.may_be_read_early())
         )
 
@@ -60,34 +60,44 @@ class ReadDependencies:
     ) -> tuple[str, ...]:
         """Return the members that must also respond before this node's read of a key counts."""
         hint_holders = self.view.hint_holders()
-        if self._has_all:
+        if self._has_all_data:
             return hint_holders
-        sources = self._lacks(bucket_id, key)
-        return _union(hint_holders, self._expected(sources) if strict else self._not_down(sources))
+        sources = self._key_sources(bucket_id, key)
+        return _union(
+            hint_holders,
+            self._without_abandoned(sources) if strict else self._without_down(sources),
+        )
 
-    def lacks_data(self, bucket_id: bytes, key: bytes) -> bool:
+    def is_missing_data(self, bucket_id: bytes, key: bytes) -> bool:
         """Return True if this node has yet to recover or receive its replica of a key."""
-        return not self._has_all and bool(self._expected(self._lacks(bucket_id, key)))
+        return not self._has_all_data and bool(
+            self._without_abandoned(self._key_sources(bucket_id, key))
+        )
 
     def members_awaited_for_listing(
         self, bucket_id: bytes, strict: bool = False
     ) -> tuple[str, ...]:
         """Return the members that must also answer before this node's scan of a bucket counts."""
         hint_holders = self.view.hint_holders()
-        if self._has_all:
+        if self._has_all_data:
             return hint_holders
-        sources = self._lacks_of_bucket(bucket_id)
-        return _union(hint_holders, self._expected(sources) if strict else self._not_down(sources))
+        sources = self._bucket_sources(bucket_id)
+        return _union(
+            hint_holders,
+            self._without_abandoned(sources) if strict else self._without_down(sources),
+        )
 
     def owners_with_missed_writes(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
         """Return the key's other live owners that may have writes that this node lacks."""
-        sources = () if self._has_all else self._not_down(self._lacks(bucket_id, key))
-        if not (self.view.may_lack_writes() or self.view.hint_holders()):
+        sources = (
+            () if self._has_all_data else self._without_down(self._key_sources(bucket_id, key))
+        )
+        if not (self.view.may_have_missed_writes() or self.view.hint_holders()):
             return sources
         ring = self.view.ring
         copies = self.merkle_index.copies_of(bucket_id)
         owners = ring.owners(ring.partition(bucket_id, key), copies)
-        return _union(self._not_down(n for n in owners if n != self.view.name), sources)
+        return _union(self._without_down(n for n in owners if n != self.view.name), sources)
 
     def missing_from_leavers(self) -> tuple[str, ...]:
         """Return the leaving members that may still hold data that this node lacks.
@@ -96,33 +106,33 @@ class ReadDependencies:
         and re-replication must finish before their source leaves.
         """
         pending_ring = self.view.second_ring
-        if self._has_all or pending_ring is None:
+        if self._has_all_data or pending_ring is None:
             return ()
         remaining_names = {member.name for member in pending_ring.members}
         leaving_names = {m.name for m in self.view.ring.members if m.name not in remaining_names}
         if self.view.name in leaving_names:
             return ()
         sources: set[str] = set()
-        for bucket_id in self.new_owners.buckets.spreading:
-            sources.update(self.new_owners.any_missing_from(bucket_id))
+        for bucket_id in self.new_owners.buckets.previous_copies:
+            sources.update(self.new_owners.unsynced_owners(bucket_id))
         if not self.node_state.has_all_data:
             pairs = list(itertools.chain.from_iterable(self.state.incomplete_pairs()))
             sources.update(pair[1] for pair in pairs)
             if not (pairs or self.state.is_done):  # The recovery has not begun.
                 sources |= leaving_names
-        return self._expected(sorted(sources & leaving_names))
+        return self._without_abandoned(sorted(sources & leaving_names))
 
-    def _lacks(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
+    def _key_sources(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
         sources = self.new_owners.owners_with_missed_writes(bucket_id, key)
         if self.view.may_be_read_early():
             partition = self.view.ring.partition(bucket_id, key)
             copies = self.merkle_index.copies_of(bucket_id)
-            sources = _union(sources, self._not_pulled_from(partition, copies))
+            sources = _union(sources, self._unpulled_owners(partition, copies))
         if self.node_state.has_all_data:
             return sources
         # Without an actor id, previous ownership is unknown, so any member may have data.
         if not self.node_state.actor:
-            return self._others()
+            return self._other_members()
         ring = self.view.ring
         copies = self.merkle_index.copies_of(bucket_id)
         partition = ring.partition(bucket_id, key)
@@ -135,17 +145,19 @@ class ReadDependencies:
         Anti-entropy waits until this node has recovered that peer's data. A transfer for a new ring
         waits until it has recovered the data of every reachable owner.
         """
-        if self.new_owners.buckets.spreading and self._lacks_files(pair):
+        if self.new_owners.buckets.previous_copies and self._is_missing_files(pair):
             return True
         if self.node_state.has_all_data:
             return False
         partition, _, copies = pair
         owners = self.view.ring.owners(partition, copies)
-        if self.state.is_complete(pair) and not self._takes_over(pair, owners):
+        if self.state.is_complete(pair) and not self._is_takeover(pair, owners):
             return False
         if not self.node_state.actor or self.view.name not in owners:
             return True
-        return bool(self._expected(self.state.owners_with_missed_writes(partition, copies, owners)))
+        return bool(
+            self._without_abandoned(self.state.owners_with_missed_writes(partition, copies, owners))
+        )
 
     def is_recovery_stalled(self, pair: Pair) -> bool:
         """Return True if a full disk blocks the recovery of data that other owners still have.
@@ -153,9 +165,9 @@ class ReadDependencies:
         A new owner must not wait for such a recovery, since its joining may free the needed space.
         """
         is_owner = self.view.name in self.view.ring.owners(pair[0], pair[2])
-        return not self.state.has_room and is_owner and not self._lacks_files(pair)
+        return not self.state.has_free_space and is_owner and not self._is_missing_files(pair)
 
-    def _lacks_files(self, pair: Pair) -> bool:
+    def _is_missing_files(self, pair: Pair) -> bool:
         """Return True if a new owner pulls a partition that this node is still re-replicating.
 
         This node has all acknowledged writes once it matches a majority of the previous owners.
@@ -164,14 +176,14 @@ class ReadDependencies:
         if peer in self.view.ring.owners(partition, copies):
             return False
         for old_owners, unsynced_owners in self.new_owners.sources(partition, copies):
-            expected_owners = self._expected(old_owners)
+            expected_owners = self._without_abandoned(old_owners)
             if expected_owners and len(set(expected_owners) - set(unsynced_owners)) < majority(
                 len(expected_owners)
             ):
                 return True
         return False
 
-    def _takes_over(self, pair: Pair, owners: Sequence[str]) -> bool:
+    def _is_takeover(self, pair: Pair, owners: Sequence[str]) -> bool:
         """Return True if the other member pulls the partition because it gets fewer owners in the
         pending ring (`dynamo.kernel.ring.layout.data_requirements.gained_partitions`)."""
         partition, peer, copies = pair
@@ -181,37 +193,37 @@ class ReadDependencies:
         new_owners = pending_ring.owners(partition, copies)
         return peer in new_owners and len(new_owners) < len(owners)
 
-    def _lacks_of_bucket(self, bucket_id: bytes) -> tuple[str, ...]:
-        sources = self.new_owners.any_missing_from(bucket_id)
+    def _bucket_sources(self, bucket_id: bytes) -> tuple[str, ...]:
+        sources = self.new_owners.unsynced_owners(bucket_id)
         if self.view.may_be_read_early():
             copies = self.merkle_index.copies_of(bucket_id)
             names = set(sources)
             for partition in range(self.view.ring.partitions):
-                names.update(self._not_pulled_from(partition, copies))
+                names.update(self._unpulled_owners(partition, copies))
             sources = tuple(sorted(names))
         return (
             sources
             if self.node_state.has_all_data
-            else _union(self._lost_of_bucket(bucket_id), sources)
+            else _union(self._recovery_sources(bucket_id), sources)
         )
 
-    def _lost_of_bucket(self, bucket_id: bytes) -> tuple[str, ...]:
+    def _recovery_sources(self, bucket_id: bytes) -> tuple[str, ...]:
         if not self.node_state.actor:
-            return self._others()
+            return self._other_members()
         ring = self.view.ring
         copies = self.merkle_index.copies_of(bucket_id)
         cache_key = (ring.version, copies, self.state.version)
-        sources = self._of_bucket.get(cache_key)
+        sources = self._recovery_cache.get(cache_key)
         if sources is None:
             names: set[str] = set()
             for partition in range(ring.partitions):
                 owners = ring.owners(partition, copies)
                 names.update(self.state.owners_with_missed_writes(partition, copies, owners))
             sources = tuple(sorted(names))
-            self._of_bucket = {cache_key: sources}
+            self._recovery_cache = {cache_key: sources}
         return sources
 
-    def _not_pulled_from(self, partition: int, copies: int) -> tuple[str, ...]:
+    def _unpulled_owners(self, partition: int, copies: int) -> tuple[str, ...]:
         """Return a partition's current owners, if this node only owns it in the pending ring."""
         local_name = self.view.name
         pending_ring = self.view.second_ring
@@ -223,24 +235,24 @@ class ReadDependencies:
         )
         return owners if is_new else ()
 
-    def _others(self) -> tuple[str, ...]:
+    def _other_members(self) -> tuple[str, ...]:
         if not self.view.ring.members:
             raise NotReady("The disk of this node is empty, and it does not know its cluster yet.")
         return tuple([m.name for m in self.view.ring.members if m.name != self.view.name])
 
-    def _not_down(self, names: Iterable[str]) -> tuple[str, ...]:
+    def _without_down(self, names: Iterable[str]) -> tuple[str, ...]:
         return tuple([name for name in names if may_be_up(self.view, name)])
 
-    def _expected(self, names: Iterable[str]) -> tuple[str, ...]:
-        return tuple([name for name in names if not is_given_up(self.view, name)])
+    def _without_abandoned(self, names: Iterable[str]) -> tuple[str, ...]:
+        return tuple([name for name in names if not is_abandoned(self.view, name)])
 
 
 def may_be_up(view: ClusterView, name: str) -> bool:
     """Return True if a member is up, or only suspected to be down."""
-    return view.is_healthy(name) or view.is_doubtful(name)
+    return view.is_healthy(name) or view.is_suspected(name)
 
 
-def is_given_up(view: ClusterView, name: str) -> bool:
+def is_abandoned(view: ClusterView, name: str) -> bool:
     """Return True if a member is down and being removed, so that nothing may wait for it.
 
     If it returns before its removal completes, it is treated like any other member.

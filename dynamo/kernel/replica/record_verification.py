@@ -32,9 +32,9 @@ def _read_intact(record_ids: Sequence[RecordId], view: View) -> tuple[Record, ..
     intact_records: list[Record] = []
     size = 0
     for bucket_id, key in record_ids:
-        row = row_keys.row(bucket_id, key)
+        row = row_keys.row_key(bucket_id, key)
         try:
-            record = bodies.join(view, RECORDS, row, load_row(view, RECORDS, row, key))
+            record = bodies.join_bodies(view, RECORDS, row, load_row(view, RECORDS, row, key))
         except Corrupt:
             record = EMPTY  # The sender follows up with a `Read`, which starts the repair.
         intact_records.append(record.strip())

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import Corrupt
-from dynamo.kernel.model.folders import AFTER_ALL, group_of
+from dynamo.kernel.model.folders import AFTER_ALL, common_prefix_of
 from dynamo.kernel.model.formats.versions import (
     VERSION_PREFIX,
     has_versions,
@@ -46,15 +46,15 @@ class ScanResponder:
     records: RecordStore
     read_dependencies: ReadDependencies
 
-    def answer(self, op: Scan) -> PeerReply | Deferred[PeerReply]:
+    def handle(self, op: Scan) -> PeerReply | Deferred[PeerReply]:
         """Serve a scan. On a slow disk, first preload its records in a reader thread."""
         preloader = self.records.preloader
         if not preloader.is_needed:
-            return self._answer(op)
-        preload = preloader.load(lambda: self._read(op, (), LOAD_S))
-        return preload.addCallback(lambda _: self._answer(op))
+            return self._serve_scan(op)
+        preload = preloader.load(lambda: self._read_page(op, (), LOAD_S))
+        return preload.addCallback(lambda _: self._serve_scan(op))
 
-    def _answer(self, op: Scan) -> PeerReply:
+    def _serve_scan(self, op: Scan) -> PeerReply:
         if op.file:
             awaited_members = self.read_dependencies.members_awaited(
                 op.bucket_id, op.prefix, op.strict
@@ -64,9 +64,9 @@ class ScanResponder:
                 op.bucket_id, op.strict
             )
         started_at = self.records.preloader.seconds()
-        reply = self._read(op, awaited_members, SCAN_S)
+        reply = self._read_page(op, awaited_members, SCAN_S)
         if op.page:
-            self.records.preloader.note_read(started_at)
+            self.records.preloader.record_read(started_at)
         for key in reply.corrupt:
             self.records.request_repair(op.bucket_id, key)
         if reply.corrupt and not op.marks_corrupt:
@@ -91,7 +91,7 @@ class ScanResponder:
                     entries[key] = full_record
         return replace(reply, entries=tuple(entries.items()))
 
-    def _read(self, op: Scan, awaited_members: tuple[str, ...], limit_s: float) -> ScanReply:
+    def _read_page(self, op: Scan, awaited_members: tuple[str, ...], limit_s: float) -> ScanReply:
         """Run the scan for at most `limit_s`. Thread-safe."""
         entries: list[tuple[bytes, Record]] = []
         gaps: list[tuple[int, int]] = []
@@ -99,7 +99,7 @@ class ScanResponder:
         bucket = self.records.buckets.by_id.get(op.bucket_id)
         clock = self.records.preloader.seconds
         is_versioned = bucket is not None and has_versions(bucket.properties)
-        page = _VersionedPageGuess(op) if is_versioned else _PageGuess(op)
+        page = _VersionedPagePredictor(op) if is_versioned else _PagePredictor(op)
         limit = SCAN_LIMIT if op.page else min(op.limit, SCAN_LIMIT)
         size = 0
         deadline = clock() + limit_s
@@ -118,12 +118,14 @@ class ScanResponder:
             entries.append((key, record))
             size += len(key) + size_of(record)
             if op.page:
-                page.unlisted += 1
+                page.unlisted_count += 1
                 if skip_prefix := page.add(key, record):
                     gaps.append((len(entries) - 1, len(skip_prefix)))
                     after = skip_prefix + AFTER_ALL
                     scan = self.records.scan(op.bucket_id, after, op.prefix, corrupt_keys, view)
-                is_full = page.is_full or 0 < op.unlisted_max <= page.unlisted or clock() > deadline
+                is_full = (
+                    page.is_full or 0 < op.unlisted_max <= page.unlisted_count or clock() > deadline
+                )
         reported_keys = (
             tuple([key for key, _ in entries if key in corrupt_keys]) if corrupt_keys else ()
         )
@@ -131,12 +133,12 @@ class ScanResponder:
 
 
 @attrs.define(eq=False)
-class _PageGuess:
+class _PagePredictor:
     """Predicts a listing's page from the local records alone."""
 
     _op: Scan
     is_full: bool = False
-    unlisted: int = 0
+    unlisted_count: int = 0
     """The number of records since the last one that counted toward the page."""
 
     _files: int = 0
@@ -147,13 +149,13 @@ class _PageGuess:
         file, is_companion, _ = key.partition(b"\0")
         if is_companion:  # A multipart upload may have thousands of part records.
             return file + is_companion
-        return self._count(key) if record.siblings() else b""
+        return self._count_file(key) if record.siblings() else b""
 
-    def _count(self, file: bytes) -> bytes:
+    def _count_file(self, file: bytes) -> bytes:
         """Count a file toward the page. Return the common prefix that it rolls up into, or b""."""
         op = self._op
-        self.unlisted = 0
-        folder = op.delimiter and group_of(file, op.prefix, op.delimiter)
+        self.unlisted_count = 0
+        folder = op.delimiter and common_prefix_of(file, op.prefix, op.delimiter)
         if folder:
             self._folders += 1
         else:
@@ -163,7 +165,7 @@ class _PageGuess:
 
 
 @attrs.define(eq=False)
-class _VersionedPageGuess(_PageGuess):
+class _VersionedPagePredictor(_PagePredictor):
     """Predicts a listing's page in a versioned bucket.
 
     A separate version record may be newer than the file's main record, so a file is only counted
@@ -173,10 +175,10 @@ class _VersionedPageGuess(_PageGuess):
     _file: bytes = b""
     """The file to which the last record belongs."""
 
-    _own: Version | None = None
+    _main_version: Version | None = None
     """The version in the current file's main record, until it is counted."""
 
-    _unneeded: bytes = b""
+    _skip_prefix: bytes = b""
     """The key prefix to skip."""
 
     def add(self, key: bytes, record: Record) -> bytes:
@@ -184,27 +186,29 @@ class _VersionedPageGuess(_PageGuess):
         if file != self._file:
             self._count_version(None)
             self._file = file
-        if self._unneeded and key.startswith(self._unneeded):
-            return self._unneeded
+        if self._skip_prefix and key.startswith(self._skip_prefix):
+            return self._skip_prefix
         if name[:1] > VERSION_PREFIX:  # No version of this file follows.
-            self._unneeded = file + b"\0"
+            self._skip_prefix = file + b"\0"
             self._count_version(None)
         elif siblings := record.siblings():
             if not is_companion:
-                self._own = siblings[0]
+                self._main_version = siblings[0]
             elif name.startswith(VERSION_PREFIX):
-                is_older = self._own is not None and self._own.stamp > stamp_of(name[1:].decode())
+                is_older = self._main_version is not None and self._main_version.stamp > stamp_of(
+                    name[1:].decode()
+                )
                 self._count_version(None if is_older else siblings[0])
         return b""
 
     def _count_version(self, newest: Version | None) -> None:
         """Count one version toward the page: the given one, or else that of the main record."""
-        version = newest or self._own
-        self._own = None
+        version = newest or self._main_version
+        self._main_version = None
         if version is None:
             return
         if not self._op.all_versions:
-            self._unneeded = self._file + b"\0"
+            self._skip_prefix = self._file + b"\0"
             if is_delete_marker(version):
                 return
-        self._unneeded = self._count(self._file) or self._unneeded
+        self._skip_prefix = self._count_file(self._file) or self._skip_prefix

@@ -32,11 +32,11 @@ from dynamo.kernel.storage.state.standing_store import StandingStore
 from dynamo.kernel.wire import control_messages
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
 
-GRAVES_MAX = 1024
+TOMBSTONES_MAX = 1024
 """The limit on tombstones per request."""
 
 
-def ring_of(view: ClusterView) -> str:
+def ring_id(view: ClusterView) -> str:
     """Return the identifier of the ring and layout that purge requests carry."""
     return f"{view.ring.version}/{view.layout.version}"
 
@@ -53,7 +53,7 @@ class TombstoneResponder:
     """Return milliseconds since the epoch."""
 
     fences: RequestFences = attrs.field(factory=RequestFences)
-    reaped: int = 0
+    purged_count: int = 0
     """Tombstones deleted from this disk."""
 
     def handlers(self) -> dict[type[AnyRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
@@ -78,10 +78,10 @@ class TombstoneResponder:
         if self.view.layout.stage != "steady":
             raise NotReady("The ring is changing.")
         self.begin_round(op.sender, op.ring, op.number, [(i, key) for i, key, _ in op.graves])
-        check = purge.can_purge(self.records, op.graves, self.wall_ms())
-        return check.addCallback(self._checked)
+        check = purge.check_purgeable(self.records, op.graves, self.wall_ms())
+        return check.addCallback(self._check_reply)
 
-    def _checked(self, verdicts: Sequence[bool]) -> PeerReply:
+    def _check_reply(self, verdicts: Sequence[bool]) -> PeerReply:
         return control_messages.TombstoneCheckReply(tuple(verdicts), self.standing.current.prepared)
 
     def _prepare(self, op: control_messages.TombstoneDrain) -> Deferred[PeerReply]:
@@ -108,21 +108,21 @@ class TombstoneResponder:
     def _purge(self, op: control_messages.TombstonePurge) -> Deferred[PeerReply]:
         tombstones = [
             (bucket_id, key, mark)
-            for bucket_id, key, mark in op.graves[:GRAVES_MAX]
+            for bucket_id, key, mark in op.graves[:TOMBSTONES_MAX]
             if self.records.watches.is_untouched(op.sender, op.number, (bucket_id, key))
         ]
         commit = purge.purge_tombstones(self.records, self.node_state.actor, tombstones)
-        return commit.addCallback(self._purged)
+        return commit.addCallback(self._on_purged)
 
-    def _purged(self, count: int) -> PeerReply:
-        self.reaped += count
+    def _on_purged(self, count: int) -> PeerReply:
+        self.purged_count += count
         return control_messages.TombstoneCheckReply((True,) * count)
 
     def _require_same_ring(self, ring: str, key_count: int) -> None:
-        if ring != ring_of(self.view):
+        if ring != ring_id(self.view):
             raise NotReady("This node has a different ring layout.")
         if self.view.min_layout < self.view.layout.version:
             # A member that just left takes no part, so its requests must already be rejected.
             raise NotReady("Some members may still use an earlier ring layout.")
-        if key_count > GRAVES_MAX:
-            raise BadRequest("bad_graves", f"One request may name at most {GRAVES_MAX} keys.")
+        if key_count > TOMBSTONES_MAX:
+            raise BadRequest("bad_graves", f"One request may name at most {TOMBSTONES_MAX} keys.")

@@ -20,28 +20,28 @@ from dynamo.errors import Corrupt, MissingChunks, NotReady, PeerFault, PeerUnrea
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Context
 from dynamo.kernel.replica.chunk_verification import confirm_chunks
-from dynamo.kernel.replica.read_dependencies import is_given_up
+from dynamo.kernel.replica.read_dependencies import is_abandoned
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import AnyRequest
 from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.memory_budget import MemoryBudget
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 
-ASK_MAX = 1000
+QUERY_DIGESTS_MAX = 1000
 """The limit on digests per `ChunksMissing` request."""
 
-SENT_AT_ONCE = 4
+SEND_CONCURRENCY = 4
 """Concurrent chunk transfers per file in background work."""
 
-TELL_TRIES = 60
-TELL_AGAIN_S = 5.0
+NOTIFY_ATTEMPTS = 60
+NOTIFY_RETRY_S = 5.0
 """The number of attempts for a notification, and the delay between them."""
 
 RESENDS_MAX = 8
 """The limit on rounds of sending missing chunks for one record."""
 
 T = TypeVar("T")
-Fetch = Callable[[bytes], Awaitable[bytes]]
+FetchChunk = Callable[[bytes], Awaitable[bytes]]
 
 
 class ChunkUnavailable(StorageFault):
@@ -56,13 +56,13 @@ class Pace(Protocol):
 
 
 def notify_with_retries(
-    target: Replica, op: AnyRequest, clock: IReactorTime, tries: int = TELL_TRIES
+    target: Replica, op: AnyRequest, clock: IReactorTime, tries: int = NOTIFY_ATTEMPTS
 ) -> None:
     """Send a fire-and-forget request, and retry while the target is unreachable."""
 
     def retry(failure: Failure) -> None:
         if tries > 1 and failure.check(PeerUnreachable):
-            clock.callLater(TELL_AGAIN_S, notify_with_retries, target, op, clock, tries - 1)
+            clock.callLater(NOTIFY_RETRY_S, notify_with_retries, target, op, clock, tries - 1)
 
     target.call(op).addErrback(retry)
 
@@ -91,7 +91,7 @@ async def fetch_chunk(digest: bytes, holders: Sequence[Replica]) -> bytes:
 async def send_missing_chunks(
     target: Replica,
     digests: Sequence[bytes],
-    source: Fetch,
+    source: FetchChunk,
     upload_id: bytes = b"",
     *,
     memory: MemoryBudget,
@@ -125,11 +125,11 @@ async def send_missing_chunks(
             missing_digests.clear()  # Stop the other senders too.
             raise
 
-    for offset in range(0, len(digests), ASK_MAX):
-        batch = tuple(digests[offset : offset + ASK_MAX])
+    for offset in range(0, len(digests), QUERY_DIGESTS_MAX):
+        batch = tuple(digests[offset : offset + QUERY_DIGESTS_MAX])
         reply = await target.call(peer_messages.ChunksMissing(batch, upload_id))
         missing_digests.extend(dict.fromkeys(reply.digests))  # A file may repeat a chunk.
-        await all_results(send() for _ in range(1 if pace is None else SENT_AT_ONCE))
+        await gather_results(send() for _ in range(1 if pace is None else SEND_CONCURRENCY))
         if missing_digests:
             return offset + batch.index(missing_digests[0])
     return len(digests)
@@ -158,7 +158,7 @@ async def deliver_record(
     target: Replica,
     merge: peer_messages.Merge,
     pace: Pace | None = None,
-    source: Fetch | None = None,
+    source: FetchChunk | None = None,
 ) -> Context:
     """Merge a record on `target`, sending its missing chunks first.
 
@@ -167,7 +167,7 @@ async def deliver_record(
     """
     if pace is not None:
         merge = msgspec.structs.replace(merge, is_background=True)
-    reply = await with_chunks(view, target, lambda: target.call(merge), pace, source)
+    reply = await store_with_chunks(view, target, lambda: target.call(merge), pace, source)
     return reply.context
 
 
@@ -176,7 +176,7 @@ async def hand_over_record(
     target: Replica,
     merge: peer_messages.Merge,
     pace: Pace | None = None,
-    source: Fetch | None = None,
+    source: FetchChunk | None = None,
 ) -> None:
     """Deliver a record and verify its chunks on `target`, so that local copies can be dropped."""
     await deliver_record(view, target, merge, pace, source)
@@ -184,12 +184,12 @@ async def hand_over_record(
     await confirm_chunks(view, target, (merge.bucket_id, merge.key), digests)
 
 
-async def with_chunks(
+async def store_with_chunks(
     view: ClusterView,
     target: Replica,
     store: Callable[[], Awaitable[T]],
     pace: Pace | None = None,
-    source: Fetch | None = None,
+    source: FetchChunk | None = None,
 ) -> T:
     """Run an operation that stores a record. If `target` lacks chunks, send them and retry.
 
@@ -217,7 +217,7 @@ async def deliver_to_owners(
     copies: int,
     merge: peer_messages.Merge,
     pace: Pace | None = None,
-    source: Fetch | None = None,
+    source: FetchChunk | None = None,
 ) -> None:
     """Store a record on its `copies` owners in both the current and the pending ring.
 
@@ -243,6 +243,6 @@ def other_members(view: ClusterView, target: str) -> list[Replica]:
     """
     members = [*view.ring.members, *(() if view.second_ring is None else view.second_ring.members)]
     names = list(dict.fromkeys([m.name for m in members]))
-    names = [n for n in names if n not in (view.name, target) and not is_given_up(view, n)]
+    names = [n for n in names if n not in (view.name, target) and not is_abandoned(view, n)]
     names.sort(key=lambda name: not view.is_healthy(name))
     return [view.replica(name) for name in names]

@@ -56,10 +56,10 @@ class TreeResponder:
 
     def handlers(self) -> dict[type[AnyRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
         return {
-            peer_messages.TreeRoots: self._roots_when_final,
-            peer_messages.TreeLevel: self._level,
-            peer_messages.TreeKeys: self._keys,
-            peer_messages.Pull: self._pull,
+            peer_messages.TreeRoots: self._handle_roots,
+            peer_messages.TreeLevel: self._handle_level,
+            peer_messages.TreeKeys: self._handle_keys,
+            peer_messages.Pull: self._handle_pull,
         }
 
     def basis(self, *, for_older_release: bool) -> str:
@@ -74,15 +74,17 @@ class TreeResponder:
     def note_comparison(self, pair: Pair, is_equal: bool, basis: str) -> None:
         """Record the result of a root comparison. `basis` is the peer's bucket fingerprint."""
         # Equal trees prove nothing if one of them does not have all keys yet.
-        if not self.buckets.spreading or self._has_basis(basis):
+        if not self.buckets.previous_copies or self._has_basis(basis):
             self.exchanges.record_comparison(pair, self.wall_clock(), is_equal)
 
     def last_compared(self, bucket_id: bytes, key: bytes) -> float | None:
         """Return when the key's partition was last compared with another owner's, in seconds since
         the epoch, or None."""
-        return self.exchanges.last(self.merkle_index.shape.locate(position(bucket_id, key))[0])
+        return self.exchanges.last_compared_at(
+            self.merkle_index.shape.locate(position(bucket_id, key))[0]
+        )
 
-    def listing(
+    def list_entries(
         self, copies: int, partition: int, leaves: Sequence[int], after: bytes
     ) -> tuple[dict[bytes, IndexEntry], bytes]:
         """Return a page of key index entries for some leaves, and the next cursor or b"".
@@ -95,36 +97,36 @@ class TreeResponder:
             view, self.merkle_index.shape, partition, leaves, after
         )
         for count, (index_key, entry) in enumerate(entries, start=1):
-            if self._counts(entry.bucket_id, copies):
+            if self._is_in_tree(entry.bucket_id, copies):
                 page[index_key] = entry
             if count >= KEYS_MAX:
                 return page, index_key
         return page, b""
 
-    def _counts(self, bucket_id: bytes, copies: int) -> bool:
+    def _is_in_tree(self, bucket_id: bytes, copies: int) -> bool:
         return bucket_id in self.buckets.by_id and self.merkle_index.copies_of(bucket_id) == copies
 
-    def _roots_when_final(self, op: peer_messages.TreeRoots) -> PeerReply | Deferred[PeerReply]:
+    def _handle_roots(self, op: peer_messages.TreeRoots) -> PeerReply | Deferred[PeerReply]:
         """Return the Merkle roots. A new owner compares only once, so it waits for older writes."""
         barrier = self.earlier_writes
         is_new_owner = not (op.refills or op.basis)
-        if not (is_new_owner and barrier.may_come):
-            return self._roots(op)
+        if not (is_new_owner and barrier.is_pending):
+            return self._roots_reply(op)
         barrier_end = Deferred.fromCoroutine(barrier.wait_for_end())
         return barrier_end.addCallback(
-            lambda _: _no_roots(op) if barrier.may_come else self._roots(op)
+            lambda _: _empty_roots_reply(op) if barrier.is_pending else self._roots_reply(op)
         )
 
-    def _roots(self, op: peer_messages.TreeRoots) -> PeerReply:
+    def _roots_reply(self, op: peer_messages.TreeRoots) -> PeerReply:
         shape = self.merkle_index.shape
         if op.of != shape.partitions or len(op.roots) != len(op.partitions):
             raise BadRequest("bad_tree", f"This node has {shape.partitions} partitions.")
         roots = []
         incomplete_partitions = []
         if op.basis and not self._has_basis(op.basis):
-            return _no_roots(op)
+            return _empty_roots_reply(op)
         for partition, peer_root in zip(op.partitions[:PARTITIONS_MAX], op.roots, strict=False):
-            self._check(partition)
+            self._check_partition(partition)
             pair = (partition, op.sender, op.copies)
             # During disk recovery, the root would only reveal what is known to be missing.
             is_comparable = op.refills or not self.read_dependencies.is_pair_recovering(pair)
@@ -139,10 +141,10 @@ class TreeResponder:
                     self.exchanges.record_unrepaired(pair, op.unrepaired)
         return peer_messages.TreeRootsReply(tuple(roots), tuple(incomplete_partitions))
 
-    def _level(self, op: peer_messages.TreeLevel) -> PeerReply:
+    def _handle_level(self, op: peer_messages.TreeLevel) -> PeerReply:
         shape = self.merkle_index.shape
-        self._check(op.partition)
-        if not self.merkle_index.is_counted(op.partition):
+        self._check_partition(op.partition)
+        if not self.merkle_index.is_partition_complete(op.partition):
             raise NotReady("This node has just started and is still loading its Merkle trees.")
         if not 0 <= op.level < shape.depth or len(op.nodes) > NODES_MAX:
             raise BadRequest("bad_tree", f"A tree has levels 0 to {shape.depth}.")
@@ -150,14 +152,14 @@ class TreeResponder:
         leaves = self.merkle_index.leaves(op.copies, op.partition)
         return peer_messages.TreeLevelReply(shape.hashes(leaves, op.level + 1, children))
 
-    def _keys(self, op: peer_messages.TreeKeys) -> PeerReply:
-        self._check(op.partition)
+    def _handle_keys(self, op: peer_messages.TreeKeys) -> PeerReply:
+        self._check_partition(op.partition)
         leaves = sorted({leaf for leaf in op.leaves if 0 <= leaf < self.merkle_index.shape.leaves})
-        entries, cursor = self.listing(op.copies, op.partition, leaves, op.after)
+        entries, cursor = self.list_entries(op.copies, op.partition, leaves, op.after)
         keys = tuple((e.bucket_id, e.key, e.fingerprint or 0) for e in entries.values())
         return peer_messages.TreeKeysReply(keys, cursor)
 
-    def _pull(self, op: peer_messages.Pull) -> Deferred[PeerReply]:
+    def _handle_pull(self, op: peer_messages.Pull) -> Deferred[PeerReply]:
         keys = op.keys[:PULL_KEYS_MAX]
 
         def make_reply(rows: list[bytes]) -> PeerReply:
@@ -170,11 +172,11 @@ class TreeResponder:
         read_rows = partial(self.records.rows_to_send, keys, PULL_BYTES)
         return self.records.preloader.call(read_rows).addCallback(make_reply)
 
-    def _check(self, partition: int) -> None:
+    def _check_partition(self, partition: int) -> None:
         if not 0 <= partition < self.merkle_index.shape.partitions:
             raise BadRequest("bad_tree", f"There is no partition {partition}.")
 
 
-def _no_roots(op: peer_messages.TreeRoots) -> PeerReply:
+def _empty_roots_reply(op: peer_messages.TreeRoots) -> PeerReply:
     """Return empty roots, which tell the sender to retry later."""
     return peer_messages.TreeRootsReply((b"",) * len(op.partitions[:PARTITIONS_MAX]))

@@ -31,27 +31,27 @@ class LayoutWriteBarrier:
     view: ClusterView
     records: RecordStore
     clock: IReactorTime
-    _ended: int = 0
+    _completed_version: int = 0
     """The newest layout version for which the barrier has completed."""
 
     @property
-    def may_come(self) -> bool:
+    def is_pending(self) -> bool:
         """True if a ring is pending, and a write under an older layout may still be committed."""
         layout = self.view.layout
-        return layout.stage == "coming" and self._ended != layout.version
+        return layout.stage == "coming" and self._completed_version != layout.version
 
     async def wait_for_end(self) -> None:
-        """Wait until `may_come` is False, or for at most `TIMEOUT_S` if a member lags behind."""
+        """Wait until `is_pending` is False, or for at most `TIMEOUT_S` if a member lags behind."""
         version = self.view.layout.version
         deadline = self.clock.seconds() + TIMEOUT_S
         while self.view.min_layout < version:
             if self.clock.seconds() >= deadline:
                 return
             await deferLater(self.clock, POLL_S)
-        await self.records.flushes.wait()
-        for lock in list(self.records.reference_jobs.storing.values()):
+        await self.records.flush_queue.wait()
+        for lock in list(self.records.reference_jobs.key_locks.values()):
             await lock.run(lambda: None)
         if not self.records.committer.is_idle:
             with suppress(StorageFault):  # Jobs complete in order, even if they fail.
                 await self.records.submit(lambda txn, effects: None, frees_space=True)
-        self._ended = version
+        self._completed_version = version

@@ -51,7 +51,7 @@ def divide_by_size(
         bids: list[tuple[float, int, int]] = []
         for disk, (size, slot) in enumerate(disks):
             if size:
-                scores = _scores(partitions, slot)[0]
+                scores = _slot_scores(partitions, slot)[0]
                 bids += [(scores[partition] / size, partition, disk) for partition in group]
         for _, partition, disk in sorted(bids):
             if assignment[partition] < 0 and quotas[disk] > 0:
@@ -71,7 +71,7 @@ def _apportion(count: int, sizes: Sequence[int]) -> list[int]:
 
 
 @lru_cache(maxsize=2 * PROCESSES_MAX)
-def _scores(partitions: int, slot: int) -> tuple[list[float], list[float]]:
+def _slot_scores(partitions: int, slot: int) -> tuple[list[float], list[float]]:
     """Return a disk slot's score per partition, and the minimum over all slots up to this one.
 
     The lowest score wins. The winner matches `divide_partitions`, so a host's processes keep their
@@ -79,7 +79,7 @@ def _scores(partitions: int, slot: int) -> tuple[list[float], list[float]]:
     """
     random_bytes = hashlib.shake_128(b"dynamo disk %d" % slot).digest(4 * partitions)
     draws = [number / 2**32 for number in struct.unpack(f"<{partitions}I", random_bytes)]
-    lowest_scores = _scores(partitions, slot - 1)[1] if slot else [1.0] * partitions
+    lowest_scores = _slot_scores(partitions, slot - 1)[1] if slot else [1.0] * partitions
     keepers = divide_partitions(partitions, slot + 1)
     scores = [
         low * draw if keeper == slot else low + (1 - low) * draw

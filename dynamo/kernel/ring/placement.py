@@ -23,7 +23,7 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from dynamo.kernel.ring.capacity import ZoneSpread, spread_over_zones, target_copies
-from dynamo.kernel.ring.rendezvous import Scored, rank_nodes, rates
+from dynamo.kernel.ring.rendezvous import ScoredNode, compute_rates, rank_nodes
 
 CAP = 1.05
 """The maximum ratio of a node's load to its share, if nodes average at least 100 replicas."""
@@ -47,7 +47,7 @@ class Placement(NamedTuple):
     shares: list[float]
     """The target number of replicas on each node."""
 
-    held: list[int]
+    loads: list[int]
     """The actual number of replicas on each node."""
 
 
@@ -68,22 +68,22 @@ def place_partitions(
     copies = min(copies, len(names))
     spread = spread_over_zones(zones, copies)
     shares = target_copies(weights, spread, partitions, copies)
-    node_rates = rates(shares, spread, partitions)
+    node_rates = compute_rates(shares, spread, partitions)
     per_copy = _RANKED_PER_REPLICA
     while True:
         limit = inf if len(names) <= per_copy * copies else float(per_copy)
         assignment = _Assignment(
             rank_nodes(names, node_rates, partitions, limit), shares, spread, copies
         )
-        if assignment.settle():
-            owners = _arrange(assignment)
+        if assignment.assign_owners():
+            owners = _order_owners(assignment)
             orders = [array("I", map(itemgetter(1), ranking)) for ranking in assignment.rankings]
             return Placement(owners, orders, shares, assignment.load)
         # The rankings were too short, so rank more nodes.
         per_copy *= 2
 
 
-def _cap(share: float, mean_load: float, partitions: int) -> int:
+def _load_cap(share: float, mean_load: float, partitions: int) -> int:
     """Return the maximum number of replicas for a node with this share."""
     if mean_load >= 100:
         return min(partitions, floor(share * CAP + 1e-9))
@@ -99,23 +99,23 @@ class _Assignment:
     """
 
     def __init__(
-        self, rankings: list[list[Scored]], shares: list[float], spread: ZoneSpread, copies: int
+        self, rankings: list[list[ScoredNode]], shares: list[float], spread: ZoneSpread, copies: int
     ) -> None:
         self.rankings = rankings
-        self.wanted = shares
+        self.shares = shares
         self.spread = spread
         self.copies = copies
-        self.zoned = 1 < len(spread.sizes) < len(shares)
+        self.is_zoned = 1 < len(spread.sizes) < len(shares)
         self.owners: list[list[int]] = []
         self.load = [0] * len(shares)
         mean_load = copies * len(rankings) / len(shares)
-        self.caps = [_cap(share, mean_load, len(rankings)) for share in shares]
+        self.caps = [_load_cap(share, mean_load, len(rankings)) for share in shares]
 
-    def settle(self) -> bool:
+    def assign_owners(self) -> bool:
         """Choose all owners. Return False if the rankings are too short."""
         replicas_by_node: list[list[tuple[float, int]]] = [[] for _ in self.load]
         for partition, ranking in enumerate(self.rankings):
-            top_nodes = self._first(ranking)
+            top_nodes = self._top_nodes(ranking)
             if top_nodes is None:
                 return False
             self.owners.append([node for _, node in top_nodes])
@@ -131,16 +131,16 @@ class _Assignment:
             self.load[node] = min(len(replicas), self.caps[node])
         return self._reassign(sorted(set(short_partitions)))
 
-    def _first(self, ranking: list[Scored]) -> list[Scored] | None:
+    def _top_nodes(self, ranking: list[ScoredNode]) -> list[ScoredNode] | None:
         """Return the top-ranked nodes that satisfy the zone rule, or None if there are too few."""
         if len(ranking) < self.copies:
             return None
-        if not self.zoned:
+        if not self.is_zoned:
             return ranking[: self.copies]
         zone_of = self.spread.zone_of
         sizes = self.spread.sizes
         zone_counts = [0] * len(sizes)
-        rounds: list[tuple[int, Scored]] = []
+        rounds: list[tuple[int, ScoredNode]] = []
         for scored in ranking:
             zone = zone_of[scored[1]]
             rounds.append((zone_counts[zone], scored))
@@ -163,35 +163,37 @@ class _Assignment:
         ]
         offers.sort()
         for _, partition, node in offers:
-            if self.load[node] < self.caps[node] and self._allowed(partition, node):
-                self._give(partition, node)
+            if self.load[node] < self.caps[node] and self._is_allowed(partition, node):
+                self._add_owner(partition, node)
         failed_swaps = 0
         for partition in short_partitions:
             while len(self.owners[partition]) < self.copies:
-                if failed_swaps < _EXCHANGES_FAILED_MAX and self._exchange(partition):
+                if failed_swaps < _EXCHANGES_FAILED_MAX and self._swap_replica(partition):
                     continue
                 failed_swaps += 1
                 # All nodes are at their cap, so take the least overloaded one.
-                candidates = [n for _, n in self.rankings[partition] if self._allowed(partition, n)]
+                candidates = [
+                    n for _, n in self.rankings[partition] if self._is_allowed(partition, n)
+                ]
                 if not candidates:
                     return False
-                self._give(partition, min(candidates, key=self._fullness))
+                self._add_owner(partition, min(candidates, key=self._fullness))
         return True
 
     def _fullness(self, node: int) -> float:
-        return (self.load[node] + 1) / self.wanted[node]
+        return (self.load[node] + 1) / self.shares[node]
 
-    def _give(self, partition: int, node: int) -> None:
+    def _add_owner(self, partition: int, node: int) -> None:
         self.owners[partition].append(node)
         self.load[node] += 1
 
-    def _allowed(self, partition: int, node: int) -> bool:
+    def _is_allowed(self, partition: int, node: int) -> bool:
         """Return True if the node may become an owner of the partition, apart from its cap."""
         owners = self.owners[partition]
         vacancies = self.copies - len(owners)
         if not vacancies or node in owners:
             return False
-        if not self.zoned:
+        if not self.is_zoned:
             return True
         zone_of, _, low, high = self.spread
         counts = [0] * len(low)
@@ -206,22 +208,22 @@ class _Assignment:
         )
         return counts[zone] < high[zone] and vacancies > reserved_replicas
 
-    def _exchange(self, partition: int) -> bool:
+    def _swap_replica(self, partition: int) -> bool:
         """Give the partition to a node at its cap, moving another of its replicas elsewhere.
 
         Return False if no such swap exists.
         """
         for _, node in self.rankings[partition]:
-            if not self._allowed(partition, node):
+            if not self._is_allowed(partition, node):
                 continue
             for other_partition, owners in enumerate(self.owners):
                 if node not in owners or len(owners) < self.copies:
                     continue
                 successor = self._find_successor(other_partition, node)
                 if successor is not None:
-                    self._give(other_partition, successor)
+                    self._add_owner(other_partition, successor)
                     self.load[node] -= 1
-                    self._give(partition, node)
+                    self._add_owner(partition, node)
                     return True
         return False
 
@@ -235,13 +237,13 @@ class _Assignment:
         del owners[index]
         for _, successor in self.rankings[partition]:
             is_below_cap = self.load[successor] < self.caps[successor]
-            if is_below_cap and successor != node and self._allowed(partition, successor):
+            if is_below_cap and successor != node and self._is_allowed(partition, successor):
                 return successor
         owners.insert(index, node)
         return None
 
 
-def _arrange(assignment: _Assignment) -> list[tuple[int, ...]]:
+def _order_owners(assignment: _Assignment) -> list[tuple[int, ...]]:
     """Order each partition's owners so that every node holds each position equally often.
 
     This balances buckets with a lower replication factor, which use only the first owners. Distinct
@@ -261,11 +263,11 @@ def _arrange(assignment: _Assignment) -> list[tuple[int, ...]]:
         while len(unplaced_nodes) > 1:
             position = len(placed_nodes)
             candidates = (
-                _fresh_zones(unplaced_nodes, placed_nodes, zone_of)
-                if assignment.zoned and placed_nodes
+                _in_least_used_zones(unplaced_nodes, placed_nodes, zone_of)
+                if assignment.is_zoned and placed_nodes
                 else unplaced_nodes
             )
-            node = _least_used(candidates, counts_by_position[position], fair_counts[position])
+            node = _least_used_node(candidates, counts_by_position[position], fair_counts[position])
             placed_nodes.append(node)
             unplaced_nodes.remove(node)
             for counts in counts_by_position[position:]:
@@ -274,7 +276,7 @@ def _arrange(assignment: _Assignment) -> list[tuple[int, ...]]:
     return ordered_owners
 
 
-def _least_used(
+def _least_used_node(
     candidates: Sequence[int], counts: Sequence[int], fair_counts: Sequence[float]
 ) -> int:
     """Return the first node below its fair count, or the node that exceeds its fair count least."""
@@ -284,7 +286,7 @@ def _least_used(
     return min(candidates, key=lambda node: (counts[node] + 1) / fair_counts[node])
 
 
-def _fresh_zones(
+def _in_least_used_zones(
     candidates: Sequence[int], placed_nodes: Sequence[int], zone_of: Sequence[int]
 ) -> list[int]:
     """Return the nodes in `candidates` whose zones have the fewest nodes in `placed_nodes`."""

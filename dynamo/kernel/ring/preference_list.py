@@ -37,10 +37,10 @@ class PreferenceList:
     targets: tuple[Target, ...]
     """The nodes to contact, in order of preference."""
 
-    missed: tuple[str, ...]
+    uncovered_owners: tuple[str, ...]
     """Down owners that have no fallback."""
 
-    more_fallbacks: tuple[str, ...]
+    spare_fallbacks: tuple[str, ...]
     """Spare healthy nodes, used if a target fails or is slow."""
 
     all_healthy: bool = False
@@ -89,7 +89,9 @@ class PreferenceList:
         """
         if self.is_stable and coordinator in self.owners:
             return []
-        hinted_owners = [owner for ring_list in self.by_ring for owner in ring_list.missed]
+        hinted_owners = [
+            owner for ring_list in self.by_ring for owner in ring_list.uncovered_owners
+        ]
         own_targets = [
             target
             for ring_list in self.by_ring
@@ -102,7 +104,7 @@ class PreferenceList:
 
     def count_spare(self, needed: int) -> int:
         """Return how many more nodes of this ring may fail before fewer than `needed` are left."""
-        return len(self.targets) + len(self.more_fallbacks) - min(needed, len(self.owners))
+        return len(self.targets) + len(self.spare_fallbacks) - min(needed, len(self.owners))
 
     def quorums(self, w: int) -> JointQuorum:
         """Return the quorum of a write, which is W targets or owners in each ring."""
@@ -210,11 +212,11 @@ def covering_nodes(
     for name in sorted(cover):
         for partition in partitions_by_node.pop(name, ()):
             shortfalls[partition] -= 1
-    _choose(shortfalls, partitions_by_node, cover, local_node)
+    _extend_cover(shortfalls, partitions_by_node, cover, local_node)
     return tuple(sorted(cover, key=lambda name: (name != local_node, name)))
 
 
-def _choose(
+def _extend_cover(
     shortfalls: list[int],
     partitions_by_node: dict[str, list[int]],
     cover: set[str],

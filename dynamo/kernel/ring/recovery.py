@@ -22,10 +22,10 @@ trees."""
 
 
 @attrs.define
-class Exchange:
+class ComparisonResult:
     """The result of the last Merkle comparison of a partition with one peer."""
 
-    at: float
+    compared_at: float
     """Time of the comparison."""
 
     equal_at: float | None = None
@@ -45,8 +45,8 @@ class ExchangeHistory:
     """The comparisons of this node's partitions with their other owners."""
 
     def __init__(self) -> None:
-        self._pairs: dict[Pair, Exchange] = {}
-        self._last: dict[int, float] = {}
+        self._pairs: dict[Pair, ComparisonResult] = {}
+        self._last_compared_at: dict[int, float] = {}
         self.version = 0
         """Rises whenever the result of `is_settled` may have changed for a pair."""
 
@@ -57,8 +57,8 @@ class ExchangeHistory:
         """
         comparison = self._pairs.get(pair)
         if comparison is None:
-            comparison = self._pairs[pair] = Exchange(compared_at)
-        comparison.at = self._last[pair[0]] = compared_at
+            comparison = self._pairs[pair] = ComparisonResult(compared_at)
+        comparison.compared_at = self._last_compared_at[pair[0]] = compared_at
         if is_equal:
             self.version += comparison.equal_at is None
             comparison.equal_at = compared_at
@@ -90,9 +90,9 @@ class ExchangeHistory:
             comparison.differing = keys
             comparison.is_exhausted = not may_succeed
 
-    def last(self, partition: int) -> float | None:
+    def last_compared_at(self, partition: int) -> float | None:
         """Return the time of the partition's last comparison with any other owner."""
-        return self._last.get(partition)
+        return self._last_compared_at.get(partition)
 
     def equal_at(self, pairs: list[Pair]) -> float | None:
         """Return the oldest time at which one of these pairs was last equal.
@@ -107,7 +107,7 @@ class ExchangeHistory:
         return sum(comparison.differing for p in pairs if (comparison := self._pairs.get(p)))
 
 
-WINDOW = 10
+RATE_SAMPLES = 10
 """Number of samples over which rates are measured, about one for each second."""
 
 
@@ -135,14 +135,14 @@ class RecoveryProgress:
         self._complete: set[Pair] = set()
         self._incomplete: dict[int, list[Pair]] | None = None
         self._partitions = 0
-        self._samples: deque[tuple[float, int]] = deque(maxlen=WINDOW + 1)
+        self._samples: deque[tuple[float, int]] = deque(maxlen=RATE_SAMPLES + 1)
         self.bytes = 0
         """Bytes received so far."""
         self.keys = 0
         """Keys received so far."""
         self.seconds_left: Callable[[], float | None] = lambda: None
         """Returns the expected time until all pairs are complete, None if unknown."""
-        self.has_room = True
+        self.has_free_space = True
         """False if the last transfer failed because the local disk was full."""
         self.waits_for = ""
         """Why the recovery is blocked, or ""."""
@@ -215,7 +215,7 @@ class RecoveryProgress:
         """Iterate over each partition's incomplete pairs. `mark_complete` invalidates this."""
         return iter((self._incomplete or {}).values())
 
-    def tenths(self) -> int:
+    def completed_tenths(self) -> int:
         """Return how many tenths of the partitions are complete."""
         return 10 * self.complete_partitions // self._partitions if self._partitions else 0
 

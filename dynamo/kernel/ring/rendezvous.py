@@ -30,7 +30,7 @@ LN_2 = 0.6931471805599453
 
 _ALMOST_ONE = 1 - 1e-9
 
-Scored = tuple[float, int]
+ScoredNode = tuple[float, int]
 """Score and node number."""
 
 
@@ -44,7 +44,7 @@ class Rate(NamedTuple):
     """Nodes with a higher rate come first more often."""
 
 
-def rates(shares: Sequence[float], spread: ZoneSpread, partitions: int) -> list[Rate]:
+def compute_rates(shares: Sequence[float], spread: ZoneSpread, partitions: int) -> list[Rate]:
     """Return the rates that give each node about its number of replicas in `shares`.
 
     A node that should hold a fraction p of the partitions gets the rate -ln(1 - p), which makes it
@@ -80,9 +80,9 @@ def minus_ln(x: float) -> float:
 
 def rank_nodes(
     names: Sequence[str], node_rates: Sequence[Rate], partitions: int, limit: float
-) -> list[list[Scored]]:
+) -> list[list[ScoredNode]]:
     """Rank the nodes for each partition by ascending score, omitting scores above `limit`."""
-    rankings: list[list[Scored]] = [[] for _ in range(partitions)]
+    rankings: list[list[ScoredNode]] = [[] for _ in range(partitions)]
     # The expected order statistics of Q exponential variables.
     exponential = [0.0]
     for rank in range(partitions):
@@ -96,7 +96,7 @@ def rank_nodes(
         count = partitions
         if limit < inf:
             count = min(partitions, bisect_left(exponential, limit * rate) + 1)
-        for rank, partition in enumerate(_lowest(hashes, count)):
+        for rank, partition in enumerate(_lowest_positions(hashes, count)):
             # All nodes share these steps. The low bits of the hash break ties within a step.
             low = exponential[rank]
             step = (exponential[rank + 1] - low) * (hashes[partition] & 0xFFFF) / 65536
@@ -108,7 +108,7 @@ def rank_nodes(
     return rankings
 
 
-def _lowest(hashes: array[int], count: int) -> list[int]:
+def _lowest_positions(hashes: array[int], count: int) -> list[int]:
     """Return the positions of the `count` lowest numbers in a row of hashes, lowest first."""
     size = len(hashes)
     # Sorting all hashes takes long. So sort only those below a bound, which is raised if needed.

@@ -20,7 +20,7 @@ from math import isfinite
 import msgspec
 
 from dynamo.bounds import BoundedMap
-from dynamo.kernel.hosts import PROCESSES_MAX, by_host, divide_partitions, host_of
+from dynamo.kernel.hosts import PROCESSES_MAX, divide_partitions, host_of, members_by_host
 from dynamo.kernel.ring.disk_shares import divide_by_size, weigh_hosts
 from dynamo.kernel.ring.fragment_ranks import WIDTH_MAX, alternate_zones, balance_ranks
 from dynamo.kernel.ring.placement import place_partitions
@@ -32,7 +32,7 @@ PARTITIONS_MAX = 2**20
 _CACHED_NAMES_MAX = 2_000_000
 """The limit on the total length of a ring's cached rankings."""
 
-POSITIONS_KEPT = 1024
+POSITION_CACHE_SIZE = 1024
 """The size of the cache of key hashes."""
 
 
@@ -85,11 +85,11 @@ class Ring:
         if len(self._by_name) < len(self.members):
             raise ValueError("two members have the same name")
         self.zone_by_member = {member.name: member.zone for member in self.members}
-        self._by_host = by_host(self._by_name)
+        self._by_host = members_by_host(self._by_name)
         self.hosts = tuple(self._by_host)
         """The sorted host names, which are also the names of the voting members."""
-        self._numbers = {host: number for number, host in enumerate(self.hosts)}
-        self.version = _digest(self.members, partitions, copies)
+        self._host_numbers = {host: number for number, host in enumerate(self.hosts)}
+        self.version = _compute_version(self.members, partitions, copies)
         """A hash of the ring's inputs. Equal versions imply equal placement."""
         primaries = [self._by_name[names[0]] for names in self._by_host.values()]
         self._zones = [member.zone for member in primaries]
@@ -97,17 +97,19 @@ class Ring:
             sum(self._by_name[name].size for name in names) for names in self._by_host.values()
         ]
         weights = weigh_hosts([float(member.weight) for member in primaries], self._sizes)
-        self._placed = place_partitions(self.hosts, self._zones, weights, partitions, copies)
-        self._leading = self._placed.owners
+        self._placement = place_partitions(self.hosts, self._zones, weights, partitions, copies)
+        self._leading_hosts = self._placement.owners
         """The hosts in the balanced positions of each partition's ranking."""
         if any(member.balances_fragments for member in self.members):
             rankings = [self._rank_hosts(p) for p in range(partitions)]
             balance_ranks(rankings, self._zones, weights, copies)
-            self._leading = [tuple(ranking[: max(WIDTH_MAX, copies)]) for ranking in rankings]
+            self._leading_hosts = [tuple(ranking[: max(WIDTH_MAX, copies)]) for ranking in rankings]
         self._processes = list(self._divide_hosts())
         """For each host its members, and the index of the member for each partition."""
-        self._owners = [self._members_for(p, hosts) for p, hosts in enumerate(self._placed.owners)]
-        self._held = Counter(chain.from_iterable(self._owners))
+        self._owners = [
+            self._members_for(p, hosts) for p, hosts in enumerate(self._placement.owners)
+        ]
+        self._partition_counts = Counter(chain.from_iterable(self._owners))
         self._rankings = BoundedMap[int, tuple[str, ...]](
             max(1, _CACHED_NAMES_MAX // max(1, len(self.hosts)))
         )
@@ -164,7 +166,7 @@ class Ring:
 
         Raises `KeyError` if it is not in the ring.
         """
-        return self._held[self._by_name[name].name]
+        return self._partition_counts[self._by_name[name].name]
 
     def share(self, name: str) -> float:
         """Return a member's target number of partitions (`dynamo.kernel.ring.capacity`).
@@ -173,8 +175,8 @@ class Ring:
         """
         size = self._by_name[name].size
         host = host_of(name)
-        share = self._placed.shares[self._numbers[host]]
-        host_size = self._sizes[self._numbers[host]]
+        share = self._placement.shares[self._host_numbers[host]]
+        host_size = self._sizes[self._host_numbers[host]]
         return share * size / host_size if host_size else share / len(self._by_host[host])
 
     def _divide_hosts(self) -> Iterator[tuple[tuple[str, ...], list[int]]]:
@@ -183,7 +185,7 @@ class Ring:
         for number, names in enumerate(self._by_host.values()):
             if self._sizes[number]:
                 tiers: list[list[int]] = [[] for _ in range(WIDTH_MAX)]
-                for partition, hosts in enumerate(self._leading):
+                for partition, hosts in enumerate(self._leading_hosts):
                     if number in hosts:
                         tiers[max(hosts.index(number) + 1 - self.copies, 0)].append(partition)
                 disks = [(self._by_name[name].size, self._by_name[name].place) for name in names]
@@ -197,10 +199,10 @@ class Ring:
         return tuple([names[indexes[partition]] for names, indexes in host_processes])
 
     def _rank_hosts(self, partition: int) -> list[int]:
-        leading_hosts = self._leading[partition]
+        leading_hosts = self._leading_hosts[partition]
         if len(leading_hosts) == len(self.hosts):
             return list(leading_hosts)
-        ranking = self._placed.rankings[partition]
+        ranking = self._placement.rankings[partition]
         fallbacks = [node for node in ranking if node not in leading_hosts]
         if len(ranking) < len(self.hosts):
             # Rankings are truncated in large rings. Order the other hosts by a plain hash.
@@ -214,7 +216,7 @@ class Ring:
         return [*leading_hosts, *alternate_zones(leading_hosts, fallbacks, self._zones)]
 
 
-@lru_cache(maxsize=POSITIONS_KEPT)
+@lru_cache(maxsize=POSITION_CACHE_SIZE)
 def partition_of(bucket_id: bytes, key: bytes, partitions: int) -> int:
     """Return the partition of a key. These are the top bits of its `position`."""
     return (int.from_bytes(position(bucket_id, key)) * partitions) >> 64
@@ -229,7 +231,7 @@ def position(bucket_id: bytes, key: bytes) -> bytes:
     return blake2b(bucket_id + key.partition(b"\0")[0], digest_size=8).digest()
 
 
-def _digest(members: tuple[RingMember, ...], partitions: int, copies: int) -> str:
+def _compute_version(members: tuple[RingMember, ...], partitions: int, copies: int) -> str:
     # A ring without sizes has the version that earlier releases compute.
     member_fields = [
         (m.name, m.zone, float(m.weight), m.size, m.place)[: 5 if m.size else 3] for m in members

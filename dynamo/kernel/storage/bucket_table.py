@@ -22,9 +22,13 @@ from dynamo.kernel.model.bucket import GENERATIONS_MAX, Bucket, RetainedBucket, 
 from dynamo.kernel.model.bucket_limits import bucket_id_of, size_of
 from dynamo.kernel.model.formats.entries import bucket_id_of_permission
 from dynamo.kernel.storage.buckets import digests, index
-from dynamo.kernel.storage.buckets.merge_job import SPREADING, BucketMergeJob, MergeOutcome
+from dynamo.kernel.storage.buckets.merge_job import (
+    REREPLICATION_PREFIX,
+    BucketMergeJob,
+    MergeOutcome,
+)
 from dynamo.kernel.storage.buckets.purged import PurgedBuckets
-from dynamo.kernel.storage.buckets.summary import TableSummary, summarize
+from dynamo.kernel.storage.buckets.summary import TableSummary, summarize_table
 from dynamo.kernel.storage.disk.engine import Engine, Transaction, View, after_prefix
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
@@ -33,10 +37,10 @@ from dynamo.kernel.storage.row_codec import STATE
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
 
-COPIES = b"copies"
+COPIES_KEY = b"copies"
 """The key in `meta` of the last configured default replication factor."""
 
-SMALL_BYTES = 4096
+SMALL_STATE_BYTES = 4096
 """The largest bucket state (`size_of`) that a full disk still accepts.
 
 All members must store a change, so one full disk would otherwise block bucket operations. The
@@ -66,14 +70,14 @@ class BucketTable:
     retained: dict[bytes, RetainedBucket] = attrs.field(factory=dict)
     """The deleted buckets that have not been purged, by bucket id."""
 
-    retaining: set[str] = attrs.field(factory=set)
+    retaining_names: set[str] = attrs.field(factory=set)
     """The names with retained or undeleted buckets (`Bucket.is_retaining`)."""
 
-    gone: PurgedBuckets = attrs.Factory(
+    purged: PurgedBuckets = attrs.Factory(
         lambda self: PurgedBuckets(self.engine, self.by_id), takes_self=True
     )
 
-    doubtful: set[bytes] = attrs.field(factory=set)
+    in_doubt_ids: set[bytes] = attrs.field(factory=set)
     """Ids of buckets that an earlier deletion may still apply to (`Bucket.is_in_doubt`)."""
 
     sizes: Counter[bytes] = attrs.field(factory=Counter)
@@ -82,7 +86,7 @@ class BucketTable:
     default_copies: int = 0
     """The default replication factor."""
 
-    spreading: dict[bytes, int] = attrs.field(factory=dict)
+    previous_copies: dict[bytes, int] = attrs.field(factory=dict)
     """The previous replication factor of each bucket that is being re-replicated, by id."""
 
     copies_watchers: list[Callable[[bytes], object]] = attrs.field(factory=list)
@@ -91,10 +95,10 @@ class BucketTable:
     watchers: list[Callable[[Bucket], object]] = attrs.field(factory=list)
     """Called with each merged bucket state after its commit."""
 
-    unstored: dict[str, Bucket] = attrs.field(factory=dict)
-    """Bucket states that are in effect but could not be committed yet (see `hold`)."""
+    uncommitted: dict[str, Bucket] = attrs.field(factory=dict)
+    """Bucket states that are in effect but could not be committed yet (see `apply_uncommitted`)."""
 
-    damaged: set[str] = attrs.field(factory=set)
+    damaged_names: set[str] = attrs.field(factory=set)
     """The names whose rows are corrupt, and which peers have to restore."""
 
     damage_watchers: list[Callable[[], object]] = attrs.field(factory=list)
@@ -116,7 +120,7 @@ class BucketTable:
     @property
     def is_indexed(self) -> bool:
         """False while the index is missing, after corruption or a start on a full disk."""
-        return self.gone.unindexed is None
+        return self.purged.unindexed is None
 
     @property
     def is_empty(self) -> bool:
@@ -133,8 +137,12 @@ class BucketTable:
             with suppress(StorageFault):
                 index.clear(self.engine)
             self._load_unindexed(error)
-        rows = self.engine.view().scan("meta", SPREADING, after_prefix(SPREADING))
-        self.spreading = {row[len(SPREADING) :]: int.from_bytes(copies) for row, copies in rows}
+        rows = self.engine.view().scan(
+            "meta", REREPLICATION_PREFIX, after_prefix(REREPLICATION_PREFIX)
+        )
+        self.previous_copies = {
+            row[len(REREPLICATION_PREFIX) :]: int.from_bytes(copies) for row, copies in rows
+        }
 
     def _load_indexed(self) -> bool:
         """Load what the index lists. Return False if a row is corrupt or missing."""
@@ -145,31 +153,31 @@ class BucketTable:
             self._digest_sum = index.BY_NAME.read_sum(view).digest
         except Corrupt:
             return False
-        self.gone.unindexed = None
+        self.purged.unindexed = None
         for bucket_id, name in uncleaned.items():
-            self.gone.add(bucket_id, name, may_have_records=True)
+            self.purged.add(bucket_id, name, may_have_records=True)
         for name in names:
             if state := STATE.decode_intact(name.encode(), view.get("buckets", name.encode())):
-                self._take(state)
+                self._cache_state(state)
             else:
                 self._report_damage(name)
-        return not self.damaged
+        return not self.damaged_names
 
     def _load_unindexed(self, reason: Exception) -> None:
         resident_states = []
 
         def read_states() -> Iterator[Bucket]:
             for row, data in self.engine.view().scan("buckets", b""):
-                if state := self._decode(row, data):
+                if state := self._decode_state(row, data):
                     if index.needs_memory(state):
                         resident_states.append(state)
                     yield state
                 else:
                     self._report_damage(row.decode(errors="replace"))
 
-        self._go_unindexed(summarize(read_states(), self.engine.view()), reason)
+        self._switch_to_unindexed(summarize_table(read_states(), self.engine.view()), reason)
         for state in resident_states:
-            self._take(state)
+            self._cache_state(state)
 
     def drop_index(self, reason: Corrupt) -> None:
         """Derive the digest and the purged ids from the intact rows, and stop using the index."""
@@ -185,7 +193,7 @@ class BucketTable:
         def job(txn: Transaction) -> TableSummary:
             index.invalidate(txn)
             rows = txn.scan("buckets", b"")
-            return summarize(filter(None, (self._decode(*row) for row in rows)), txn)
+            return summarize_table(filter(None, (self._decode_state(*row) for row in rows)), txn)
 
         def on_rescanned(_: object) -> None:
             self._is_rescanning = False
@@ -200,48 +208,50 @@ class BucketTable:
 
         self._is_rescanning = True
         self._rescan_reason = None
-        rescan = self.committer.submit(job, lambda summary: self._go_unindexed(summary, reason))
+        rescan = self.committer.submit(
+            job, lambda summary: self._switch_to_unindexed(summary, reason)
+        )
         rescan.addCallbacks(on_rescanned, on_failure)
 
-    def _go_unindexed(self, summary: TableSummary, reason: Exception) -> None:
+    def _switch_to_unindexed(self, summary: TableSummary, reason: Exception) -> None:
         log.warn(
             "The index of buckets and keys is not used until the next start, which rebuilds it. "
             "Until then, deleted ones cost memory and time: {why}",
             why=reason,
         )
         self._digest_sum = summary.digest
-        self.gone.unindexed = summary.purged
-        for bucket_id in summary.uncleaned:
-            self.gone.add(bucket_id, summary.purged[bucket_id], may_have_records=True)
+        self.purged.unindexed = summary.purged_names
+        for bucket_id in summary.uncleaned_ids:
+            self.purged.add(bucket_id, summary.purged_names[bucket_id], may_have_records=True)
 
     def read(self, view: View, name: str) -> Bucket | None:
         """Return a state in a snapshot, or None if it is missing or lost to corruption."""
         row = name.encode()
         data = view.get("buckets", row)
-        return None if data is None else self._verify(row, data)
+        return None if data is None else self._verify_state(row, data)
 
     def scan(self, view: View, after: str = "") -> Iterator[Bucket]:
         """Yield the states after a name in order, tombstones included."""
         for row, data in view.scan("buckets", after.encode() + b"\0"):
-            if state := self._verify(row, data):
+            if state := self._verify_state(row, data):
                 yield state
 
-    def _decode(self, row: bytes, data: bytes) -> Bucket | None:
+    def _decode_state(self, row: bytes, data: bytes) -> Bucket | None:
         return STATE.decode_intact(row, data) or self.states.get(row.decode(errors="replace"))
 
-    def _verify(self, row: bytes, data: bytes) -> Bucket | None:
+    def _verify_state(self, row: bytes, data: bytes) -> Bucket | None:
         """Decode a row. A lost state leaves the digest, so that handshakes restore it."""
-        state = self._decode(row, data)
+        state = self._decode_state(row, data)
         if state is None:
-            if (name := row.decode(errors="replace")) not in self.damaged:
+            if (name := row.decode(errors="replace")) not in self.damaged_names:
                 self._report_damage(name)
                 self._rescan_reason = Corrupt("A state that it lists is lost.")
             self._rescan_if_due()
         return state
 
     def _report_damage(self, name: str) -> None:
-        if name not in self.damaged:
-            self.damaged.add(name)
+        if name not in self.damaged_names:
+            self.damaged_names.add(name)
             message = "The state of {thing} is corrupt. It will be restored from peers."
             log.error(message, thing=describe_name(name))
 
@@ -251,7 +261,7 @@ class BucketTable:
         An increase starts the re-replication of all buckets that use the default.
         """
         self.default_copies = copies
-        stored_value = read_fact(self.engine.view(), COPIES)
+        stored_value = read_fact(self.engine.view(), COPIES_KEY)
         previous_copies = copies if stored_value is None else int.from_bytes(stored_value)
         grown_buckets = [
             bucket
@@ -260,17 +270,21 @@ class BucketTable:
         ]
 
         def job(txn: Transaction) -> None:
-            write_fact(txn, COPIES, copies.to_bytes(4))
+            write_fact(txn, COPIES_KEY, copies.to_bytes(4))
             for bucket in grown_buckets:
-                txn.put("meta", SPREADING + bucket.bucket_id, previous_copies.to_bytes(4))
+                txn.put(
+                    "meta", REREPLICATION_PREFIX + bucket.bucket_id, previous_copies.to_bytes(4)
+                )
 
         if stored_value is None or previous_copies != copies:
             sole_outcome(self.engine.commit([frees_space(job)]))
-            self.spreading.update({bucket.bucket_id: previous_copies for bucket in grown_buckets})
+            self.previous_copies.update(
+                {bucket.bucket_id: previous_copies for bucket in grown_buckets}
+            )
 
     async def reload_damaged(self) -> None:
         """Load the states that were found corrupt, if the drive had only misread them."""
-        for name in sorted(self.damaged):
+        for name in sorted(self.damaged_names):
             if state := self.read(self.engine.view(), name):
                 await self.merge([state])
                 self._rescan_reason = Corrupt("The disk has misread a state.")
@@ -279,11 +293,11 @@ class BucketTable:
     def watch_entries(self, watcher: Callable[[Bucket], object]) -> None:
         """Call `watcher` for each resident entry, such as an access key, now and on updates."""
         self._entry_watchers.append(watcher)
-        for state in (self.states | self.unstored).values():
+        for state in (self.states | self.uncommitted).values():
             if state.is_entry:
                 watcher(state)
 
-    def _entry_changed(self, state: Bucket) -> None:
+    def _notify_entry_watchers(self, state: Bucket) -> None:
         for watcher in self._entry_watchers:
             watcher(state)
 
@@ -298,34 +312,36 @@ class BucketTable:
 
     def has_digest(self, digest: str) -> bool:
         """Return True if a member of any release that sent this digest has the same states."""
-        return digest == self.digest(for_older_release=not digests.is_sum(digest))
+        return digest == self.digest(for_older_release=not digests.is_sum_digest(digest))
 
     def get(self, name: str) -> Bucket:
         """Return the state of a bucket. An unknown bucket has generation 0."""
-        return self.unstored.get(name) or self.states.get(name) or self.stored(name)
+        return self.uncommitted.get(name) or self.states.get(name) or self.get_committed(name)
 
-    def stored(self, name: str) -> Bucket:
-        """Return a bucket's committed state, ignoring `unstored`."""
+    def get_committed(self, name: str) -> Bucket:
+        """Return a bucket's committed state, ignoring `uncommitted`."""
         state = self.states.get(name) or self._superseded.get(name)
         return state or self.read(self.engine.view(), name) or Bucket(name)
 
     def list_permissions(self, bucket_id: bytes) -> list[Bucket]:
         """Return the permission entries of a bucket, even of a purged one, sorted by name."""
         names = {state.name for state in index.scan_permissions(self.engine.view(), bucket_id)}
-        names.update(name for name in self.unstored if bucket_id_of_permission(name) == bucket_id)
+        names.update(
+            name for name in self.uncommitted if bucket_id_of_permission(name) == bucket_id
+        )
         return [state for state in map(self.get, sorted(names)) if state.exists]
 
     def name_of(self, bucket_id: bytes) -> str | None:
         """Return the name of a live or deleted bucket, or None if the id is unknown."""
         bucket = self.by_id.get(bucket_id)
-        return self.gone.get(bucket_id) if bucket is None else bucket.name
+        return self.purged.get(bucket_id) if bucket is None else bucket.name
 
     def deleted_name(self, bucket_id: bytes, view: View | None = None) -> str | None:
         """Return the name of a retained or purged bucket, and None for any other id."""
         retained = self.retained.get(bucket_id)
-        return self.gone.get(bucket_id, view) if retained is None else retained.bucket.name
+        return self.purged.get(bucket_id, view) if retained is None else retained.bucket.name
 
-    def refuse_deleted(self, bucket_id: bytes, view: View | None = None) -> None:
+    def require_not_deleted(self, bucket_id: bytes, view: View | None = None) -> None:
         """Raise `NoSuchBucket` if the bucket is deleted. A job passes its transaction as `view`."""
         if (name := self.deleted_name(bucket_id, view)) is not None:
             raise NoSuchBucket(name)
@@ -333,16 +349,16 @@ class BucketTable:
     def end_cleanup(self, bucket_id: bytes) -> Deferred[None]:
         """Record that this node has freed all records of a purged bucket."""
         job = frees_space(lambda txn: index.mark_cleaned(txn, bucket_id))
-        return self.committer.submit(job, lambda _: self.gone.mark_cleaned(bucket_id))
+        return self.committer.submit(job, lambda _: self.purged.mark_cleaned(bucket_id))
 
-    def hold(self, states: Iterable[Bucket]) -> None:
+    def apply_uncommitted(self, states: Iterable[Bucket]) -> None:
         """Apply uncommitted bucket states to client requests, without freeing or moving data."""
         for bucket in states:
             state = self.get(bucket.name).merge(bucket)
-            if state != self.stored(bucket.name) and state.generation <= GENERATIONS_MAX:
-                self.unstored[bucket.name] = state
+            if state != self.get_committed(bucket.name) and state.generation <= GENERATIONS_MAX:
+                self.uncommitted[bucket.name] = state
                 if state.is_entry:
-                    self._entry_changed(state)
+                    self._notify_entry_watchers(state)
 
     def copies_of(self, bucket_id: bytes, default: int) -> int:
         """Return a bucket's replication factor, or `default` if it has none or is unknown."""
@@ -363,9 +379,9 @@ class BucketTable:
         is_successor = any(
             predecessor.generation < bucket.generation for predecessor in predecessors
         )
-        return is_successor or self.gone.has_uncleaned(bucket.name)
+        return is_successor or self.purged.has_uncleaned(bucket.name)
 
-    def copies_wanted(self, default: int) -> int:
+    def max_copies(self, default: int) -> int:
         """Return the highest replication factor of any bucket."""
         return max(self.copy_counts(default))
 
@@ -383,37 +399,39 @@ class BucketTable:
         incoming = [bucket for bucket in incoming if bucket.generation <= GENERATIONS_MAX]
         for bucket in incoming:
             if bucket.name not in self.states and index.needs_memory(bucket):
-                self._superseded[bucket.name] = self.stored(bucket.name)
+                self._superseded[bucket.name] = self.get_committed(bucket.name)
         merge_job = BucketMergeJob(
-            incoming, self.states, self.sizes, self.spreading, self.default_copies
+            incoming, self.states, self.sizes, self.previous_copies, self.default_copies
         )
 
         def job(txn: Transaction) -> MergeOutcome:
             return merge_job.run(txn, is_indexed=self.is_indexed)
 
-        if all(size_of(bucket) <= SMALL_BYTES or self._may_purge(bucket) for bucket in incoming):
+        if all(
+            size_of(bucket) <= SMALL_STATE_BYTES or self._may_purge(bucket) for bucket in incoming
+        ):
             frees_space(job)
-        return self.committer.submit(job, self._apply)
+        return self.committer.submit(job, self._apply_merge)
 
-    def _apply(self, outcome: MergeOutcome) -> list[Bucket]:
+    def _apply_merge(self, outcome: MergeOutcome) -> list[Bucket]:
         """Let a committed merge take effect."""
         self._digest_sum = (self._digest_sum + outcome.digest_change) & MASK
-        for bucket_id, name in outcome.purged.items():
-            self.gone.add(bucket_id, name, may_have_records=bucket_id in outcome.uncleaned)
+        for bucket_id, name in outcome.purged_names.items():
+            self.purged.add(bucket_id, name, may_have_records=bucket_id in outcome.uncleaned_ids)
             self.by_id.pop(bucket_id, None)
             self.retained.pop(bucket_id, None)
         merged_states = {state.name: state for state in outcome.states}
         for state in merged_states.values():
             self._superseded.pop(state.name, None)
-            self.damaged.discard(state.name)
-            self._take(state, outcome.orphaned)
+            self.damaged_names.discard(state.name)
+            self._cache_state(state, outcome.orphaned_names)
             for watcher in self.watchers:
                 watcher(state)
         for permission in outcome.permissions:
             if permission.name not in merged_states:
-                self._take(permission, outcome.orphaned)
-        for bucket_id, previous_copies in outcome.spreading.items():
-            self.spreading[bucket_id] = previous_copies
+                self._cache_state(permission, outcome.orphaned_names)
+        for bucket_id, previous_copies in outcome.previous_copies.items():
+            self.previous_copies[bucket_id] = previous_copies
             for copies_watcher in self.copies_watchers:
                 copies_watcher(bucket_id)
         if outcome.corruption is not None:
@@ -423,17 +441,17 @@ class BucketTable:
         self._rescan_if_due()
         return outcome.states
 
-    def end_spreading(self, bucket_id: bytes) -> Deferred[None]:
+    def end_rereplication(self, bucket_id: bytes) -> Deferred[None]:
         """Record that a bucket's re-replication to this node is complete."""
-        self.spreading.pop(bucket_id, None)
-        row = SPREADING + bucket_id
+        self.previous_copies.pop(bucket_id, None)
+        row = REREPLICATION_PREFIX + bucket_id
         return self.committer.submit(frees_space(lambda txn: txn.delete("meta", row)))
 
     def _may_purge(self, bucket: Bucket) -> bool:
-        committed_state = self.stored(bucket.name)
+        committed_state = self.get_committed(bucket.name)
         return bool(committed_state.retained) and size_of(bucket) <= size_of(committed_state)
 
-    def _take(self, bucket: Bucket, orphaned_names: Container[str] = ()) -> None:
+    def _cache_state(self, bucket: Bucket, orphaned_names: Container[str] = ()) -> None:
         """Update the memory for a committed state.
 
         Watchers see a permission of a purged bucket as deleted. With an index, they are in
@@ -442,45 +460,47 @@ class BucketTable:
         old_state = self.states.get(bucket.name)
         if old_state is not None:
             bucket = old_state.merge(bucket)
-            self._count(old_state, -size_of(old_state))
-        purged_ids = self.gone.unindexed or ()
+            self._add_size(old_state, -size_of(old_state))
+        purged_ids = self.purged.unindexed or ()
         is_orphaned = (
             bucket.name in orphaned_names or bucket_id_of_permission(bucket.name) in purged_ids
         )
         if index.needs_memory(bucket) and not is_orphaned:
-            self._count(bucket, size_of(bucket))
+            self._add_size(bucket, size_of(bucket))
             self.states[bucket.name] = bucket
         elif old_state is not None:
             del self.states[bucket.name]
-        if (uncommitted := self.unstored.pop(bucket.name, None)) and bucket.merge(
+        if (uncommitted := self.uncommitted.pop(bucket.name, None)) and bucket.merge(
             uncommitted
         ) != bucket:
-            self.unstored[bucket.name] = bucket.merge(uncommitted)
+            self.uncommitted[bucket.name] = bucket.merge(uncommitted)
         if is_orphaned:
-            self._entry_changed(msgspec.structs.replace(bucket, deleted=True))
+            self._notify_entry_watchers(msgspec.structs.replace(bucket, deleted=True))
         elif bucket.is_entry:
-            self._entry_changed(self.unstored.get(bucket.name, bucket))
+            self._notify_entry_watchers(self.uncommitted.get(bucket.name, bucket))
         else:
-            self._index(old_state or Bucket(bucket.name), bucket)
+            self._update_id_indexes(old_state or Bucket(bucket.name), bucket)
 
-    def _index(self, old_state: Bucket, bucket: Bucket) -> None:
+    def _update_id_indexes(self, old_state: Bucket, bucket: Bucket) -> None:
         """Update the indexes by bucket id. The commit thread reads them concurrently, so a stored
-        bucket must never appear in `gone`."""
+        bucket must never appear in `purged`."""
         stored_buckets = bucket.stored_buckets()
         self.by_id.update(stored_buckets)
         self.retained.update({retained.bucket.bucket_id: retained for retained in bucket.retained})
         self.live.pop(old_state.bucket_id, None)
-        self.doubtful.discard(old_state.bucket_id)
+        self.in_doubt_ids.discard(old_state.bucket_id)
         if bucket.exists:
             self.live[bucket.bucket_id] = bucket
             self.retained.pop(bucket.bucket_id, None)
             if bucket.is_in_doubt:
-                self.doubtful.add(bucket.bucket_id)
+                self.in_doubt_ids.add(bucket.bucket_id)
         for bucket_id in stored_buckets:
-            self.gone.discard(bucket_id)  # Only a deletion by an older release puts it there.
-        (self.retaining.add if bucket.is_retaining else self.retaining.discard)(bucket.name)
+            self.purged.discard(bucket_id)  # Only a deletion by an older release puts it there.
+        (self.retaining_names.add if bucket.is_retaining else self.retaining_names.discard)(
+            bucket.name
+        )
 
-    def _count(self, state: Bucket, size_delta: int) -> None:
+    def _add_size(self, state: Bucket, size_delta: int) -> None:
         bucket_id = bucket_id_of(state)
         if size_delta and bucket_id is not None:
             self.sizes[bucket_id] += size_delta

@@ -12,7 +12,7 @@ from dynamo.kernel.storage.row_codec import META
 def read_fact(view: View, key: bytes) -> bytes | None:
     """Return a value that the node has stored in `meta`, or None. Raises `Corrupt`."""
     data = view.get("meta", key)
-    return None if data is None else _unseal(key, data)
+    return None if data is None else _unseal_fact(key, data)
 
 
 def read_optional_fact(view: View, key: bytes) -> bytes:
@@ -24,7 +24,7 @@ def read_optional_fact(view: View, key: bytes) -> bytes:
 
 
 @lru_cache(maxsize=64)
-def _unseal(key: bytes, data: bytes) -> bytes:
+def _unseal_fact(key: bytes, data: bytes) -> bytes:
     """Verify a value's checksum. Cached, because every write reads the same few values."""
     return bytes(META.unseal(key, data))
 

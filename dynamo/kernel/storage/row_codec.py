@@ -32,10 +32,10 @@ FORMAT = b"\x01"
 ROW_FORMAT = b"\x02"
 """First byte of rows with a checksum."""
 
-BROKEN_FORMAT = b"\x03"
+CORRUPTED_FORMAT = b"\x03"
 """First byte of a `CorruptedRow`."""
 
-APART_FORMAT = b"\x04"
+SEPARATED_FORMAT = b"\x04"
 """Legacy format byte of a record whose bodies are in separate rows."""
 
 PACKED_FORMAT = b"\x05"
@@ -90,7 +90,7 @@ class Codec(Generic[T]):
     """
 
     def __init__(self, value_type: type[T]) -> None:
-        self._kind = value_type.__name__ if isinstance(value_type, type) else str(value_type)
+        self._type_name = value_type.__name__ if isinstance(value_type, type) else str(value_type)
         self._decode = msgspec.msgpack.Decoder(value_type).decode
 
     def encode(self, value: T) -> bytes:
@@ -98,11 +98,11 @@ class Codec(Generic[T]):
 
     def decode(self, data: bytes) -> T:
         if data[:1] != FORMAT:
-            raise Corrupt(f"A {self._kind} has the unknown format {data[:1].hex() or 'none'}.")
+            raise Corrupt(f"A {self._type_name} has the unknown format {data[:1].hex() or 'none'}.")
         try:
             return self._decode(memoryview(data)[1:])
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise Corrupt(f"A {self._kind} does not decode: {error}.") from error
+            raise Corrupt(f"A {self._type_name} does not decode: {error}.") from error
 
 
 class RowSeal:
@@ -113,25 +113,25 @@ class RowSeal:
 
     def __init__(self, table: str, formats: tuple[bytes, ...] = (ROW_FORMAT,)) -> None:
         self._table = table
-        self._form = formats[0]
+        self._default_format = formats[0]
         # Precompute the CRC of the prefix that all rows share.
-        self._begun = {
+        self._prefix_crcs = {
             row_format: zlib.crc32(b"%b%b " % (row_format, table.encode()))
             for row_format in formats
         }
 
     def seal(self, row: bytes, payload: bytes, row_format: bytes = b"") -> bytes:
         """Prefix a value with its format byte and checksum, for storage under the key `row`."""
-        row_format = row_format or self._form
+        row_format = row_format or self._default_format
         return (
             row_format
-            + zlib.crc32(payload, zlib.crc32(row, self._begun[row_format])).to_bytes(4)
+            + zlib.crc32(payload, zlib.crc32(row, self._prefix_crcs[row_format])).to_bytes(4)
             + payload
         )
 
     def unseal(self, row: bytes, data: bytes) -> memoryview:
         """Return the content of a stored row. Raises `Corrupt` if it is damaged or misplaced."""
-        prefix_crc = self._begun.get(data[:1])
+        prefix_crc = self._prefix_crcs.get(data[:1])
         if prefix_crc is None:
             row_format = data[:1].hex() or "none"
             raise Corrupt(f"A row of {self._table} has the unknown format {row_format}.")
@@ -151,7 +151,7 @@ class RowCodec(Generic[T]):
     def __init__(
         self, value_type: type[T], table: str, formats: tuple[bytes, ...] = (ROW_FORMAT,)
     ) -> None:
-        self._kind = value_type.__name__
+        self._type_name = value_type.__name__
         self._table = table
         self._seal = RowSeal(table, formats)
         self._decode = msgspec.msgpack.Decoder(value_type).decode
@@ -164,7 +164,7 @@ class RowCodec(Generic[T]):
         try:
             return self._decode(payload)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise Corrupt(f"A {self._kind} does not decode: {error}.") from error
+            raise Corrupt(f"A {self._type_name} does not decode: {error}.") from error
 
     def decode_intact(self, row: bytes, data: bytes | None) -> T | None:
         """Return a row's value, or None if it is missing or corrupt."""
@@ -192,17 +192,19 @@ class RecordCodec(RowCodec[Record]):
     """
 
     def __init__(self, table: str) -> None:
-        super().__init__(Record, table, (ROW_FORMAT, APART_FORMAT, PACKED_FORMAT))
+        super().__init__(Record, table, (ROW_FORMAT, SEPARATED_FORMAT, PACKED_FORMAT))
 
     def encode(self, row: bytes, value: Record, row_format: bytes = b"") -> bytes:
         row_record = value
         if row_format == PACKED_FORMAT:
             first_actor = next(iter(value.context), "")
-            packed_versions = tuple([_pack(version, first_actor) for version in value.versions])
+            packed_versions = tuple(
+                [_pack_version(version, first_actor) for version in value.versions]
+            )
             row_record = Record(value.context, packed_versions, value.replaced)
         payload = _encode(row_record)
         if len(payload) >= row_summaries.ROW_BYTES_MIN and row_summaries.needs_row_summary(value):
-            payload = row_summaries.add_outline(row, payload, value)
+            payload = row_summaries.add_row_summary(row, payload, value)
         return self._seal.seal(row, payload, row_format)
 
     def encode_to_send(self, row: bytes, value: Record) -> bytes:
@@ -211,11 +213,11 @@ class RecordCodec(RowCodec[Record]):
 
     def decode_brief(self, row: bytes, data: bytes) -> Record:
         """Decode only a row's summary, or the whole row if it has none."""
-        if len(data) >= row_summaries.ROW_BYTES_MIN and (summary := self.outline(row, data)):
+        if len(data) >= row_summaries.ROW_BYTES_MIN and (summary := self.read_summary(row, data)):
             return summary.record
         return self.decode(row, data)
 
-    def outline(self, row: bytes, data: bytes) -> row_summaries.Outline | None:
+    def read_summary(self, row: bytes, data: bytes) -> row_summaries.Outline | None:
         """Return a row's summary if it is intact, without verifying the rest of the row."""
         if len(data) < row_summaries.ROW_BYTES_MIN or data[:1] not in (ROW_FORMAT, PACKED_FORMAT):
             return None
@@ -226,13 +228,13 @@ class RecordCodec(RowCodec[Record]):
         if data[:1] == PACKED_FORMAT:
             try:
                 for version in record.versions:
-                    _unpack(version, record.context)
+                    _unpack_version(version, record.context)
             except IndexError:
                 raise Corrupt("A version in a packed record lacks its ETag length.") from None
         return record
 
 
-def _pack(version: Version, first_actor: str) -> Version:
+def _pack_version(version: Version, first_actor: str) -> Version:
     try:
         digest = bytes.fromhex(version.etag)
     except ValueError:
@@ -248,7 +250,7 @@ def _pack(version: Version, first_actor: str) -> Version:
     )
 
 
-def _unpack(version: Version, context: Context) -> None:
+def _unpack_version(version: Version, context: Context) -> None:
     """Unpack a freshly decoded version in place, before it is shared."""
     if not version.actor:
         force_setattr(version, "actor", next(iter(context), ""))
@@ -268,17 +270,17 @@ BODY = RowSeal("bodies")
 RECORD_ROWS = {table: RecordCodec(table) for table in ("records", "held")}
 
 CORRUPTED_ROWS: dict[str, RowCodec[CorruptedRow]] = {
-    table: RowCodec(CorruptedRow, table, (BROKEN_FORMAT,)) for table in RECORD_ROWS
+    table: RowCodec(CorruptedRow, table, (CORRUPTED_FORMAT,)) for table in RECORD_ROWS
 }
 
 HINT: RowCodec[Hint] = RowCodec(Hint, "hints")
 PROPOSAL: RowCodec[Proposal] = RowCodec(Proposal, "proposals")
 FRAGMENT: RowCodec[Fragment] = RowCodec(Fragment, "fragments")
 STATE: RowCodec[Bucket] = RowCodec(Bucket, "buckets")
-SIGHTING: RowCodec[MessageOrigin] = RowCodec(MessageOrigin, "meta")
+WATERMARK: RowCodec[MessageOrigin] = RowCodec(MessageOrigin, "meta")
 BUCKET: Codec[Bucket] = Codec(Bucket)
 ACTORS: Codec[dict[str, str]] = Codec(dict[str, str])
-REMEMBERED: Codec[list[MemberRecord]] = Codec(list[MemberRecord])
+MEMBER_LIST: Codec[list[MemberRecord]] = Codec(list[MemberRecord])
 ADDRESSES: Codec[list[str]] = Codec(list[str])
 STANDING: Codec[Standing] = Codec(Standing)
 SCRUB_POSITION: Codec[ScrubPosition] = Codec(ScrubPosition)

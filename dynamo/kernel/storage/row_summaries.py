@@ -27,15 +27,15 @@ PAGE_CHUNKS = 128
 ROW_BYTES_MIN = 32 * PAGE_CHUNKS
 """Rows shorter than this never have a summary."""
 
-_PLAIN = 0x93
-_OUTLINED = 0x94
+_PLAIN_HEADER = 0x93
+_SUMMARY_HEADER = 0x94
 """The msgpack array headers of a record without and with a summary."""
 
 _PAGE = struct.Struct(">QIII")
 """An index entry: the page's file offset, the row offsets of its digests and sizes, and their
 checksum. A final entry marks the end of the last page."""
 
-_END = struct.Struct(">II")
+_TRAILER = struct.Struct(">II")
 """The trailer with the summary's length and checksum."""
 
 
@@ -103,37 +103,37 @@ def needs_row_summary(record: Record) -> bool:
     return any(len(version.chunks) > PAGE_CHUNKS for version in record.versions)
 
 
-def add_outline(row: bytes, payload: bytes, record: Record) -> bytes:
+def add_row_summary(row: bytes, payload: bytes, record: Record) -> bytes:
     """Append a summary to `payload`, the encoding of `record` under the key `row`."""
-    assert payload[0] == _PLAIN, "the outline takes the place of a fourth field of `Record`"
+    assert payload[0] == _PLAIN_HEADER, "the outline takes the place of a fourth field of `Record`"
     versions = tuple([v.strip() if v.chunks else v for v in record.versions])
-    indexes = {v.id: _index(payload, v) for v in record.versions if v.chunks}
+    indexes = {v.id: _build_page_index(payload, v) for v in record.versions if v.chunks}
     summary = _encode(Outline(msgspec.structs.replace(record, versions=versions), indexes))
-    trailer = _END.pack(len(summary), crc32(summary, crc32(row)))
-    return b"".join([bytes([_OUTLINED]), memoryview(payload)[1:], _encode(summary + trailer)])
+    trailer = _TRAILER.pack(len(summary), crc32(summary, crc32(row)))
+    return b"".join([bytes([_SUMMARY_HEADER]), memoryview(payload)[1:], _encode(summary + trailer)])
 
 
 def find_row_summary(row: bytes, payload: memoryview) -> Outline | None:
     """Return the summary in a row's content, or None if it is missing or corrupt."""
-    if len(payload) < ROW_BYTES_MIN or payload[0] != _OUTLINED:
+    if len(payload) < ROW_BYTES_MIN or payload[0] != _SUMMARY_HEADER:
         return None
-    length, checksum = _END.unpack(payload[-_END.size :])
-    summary = payload[-_END.size - length : -_END.size]
+    length, checksum = _TRAILER.unpack(payload[-_TRAILER.size :])
+    summary = payload[-_TRAILER.size - length : -_TRAILER.size]
     return _decode(summary) if length and crc32(summary, crc32(row)) == checksum else None
 
 
-def _index(payload: bytes, version: Version) -> PageIndex:
+def _build_page_index(payload: bytes, version: Version) -> PageIndex:
     chunks = version.chunks
     sizes = version.sizes
     pages = []
     # An earlier occurrence of the same bytes works equally well.
     offset = 0
-    digests_offset = payload.index(_items(chunks))
-    sizes_offset = payload.index(_items(sizes))
+    digests_offset = payload.index(_encode_items(chunks))
+    sizes_offset = payload.index(_encode_items(sizes))
     for start in range(0, len(chunks), PAGE_CHUNKS):
         page_slice = slice(start, start + PAGE_CHUNKS)
-        encoded_digests = _items(chunks[page_slice])
-        encoded_sizes = _items(sizes[page_slice])
+        encoded_digests = _encode_items(chunks[page_slice])
+        encoded_sizes = _encode_items(sizes[page_slice])
         pages.append(
             _PAGE.pack(
                 offset, digests_offset, sizes_offset, crc32(encoded_sizes, crc32(encoded_digests))
@@ -146,7 +146,7 @@ def _index(payload: bytes, version: Version) -> PageIndex:
     return PageIndex(len(chunks), len(sizes), b"".join(pages))
 
 
-def _items(values: tuple[Any, ...]) -> bytes:
+def _encode_items(values: tuple[Any, ...]) -> bytes:
     """Encode values as a msgpack array without its header."""
     return _encode(values)[1 if len(values) < 16 else 3 if len(values) < 1 << 16 else 5 :]
 

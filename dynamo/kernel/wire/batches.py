@@ -17,7 +17,7 @@ import msgspec
 from msgspec import defstruct
 from msgspec.msgpack import Decoder
 
-from dynamo.errors import PeerBroke
+from dynamo.errors import PeerProtocolError
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.message import PeerMessage
 
@@ -54,12 +54,12 @@ class BatchDecoder(Generic[M]):
             self._decoders[FORMAT].append(Decoder(batch_type))
             self._decoders[ENVELOPE].append(Decoder(defstruct("Envelope", fields, array_like=True)))
 
-    def open(self, data: bytes) -> tuple[MessageOrigin | None, list[M]]:
-        """Return the sender and the messages in a body. Raises `PeerBroke` if it is not valid."""
+    def decode(self, data: bytes) -> tuple[MessageOrigin | None, list[M]]:
+        """Return the sender and the messages in a body. Raises `PeerProtocolError` if it is not valid."""
         format_byte = data[:1]
         first_error = ""
         if format_byte not in self._decoders:
-            raise PeerBroke("peer", "sent a batch of unknown format")
+            raise PeerProtocolError("peer", "sent a batch of unknown format")
         for decoder in self._decoders[format_byte]:
             try:
                 content = decoder.decode(memoryview(data)[1:])
@@ -69,7 +69,7 @@ class BatchDecoder(Generic[M]):
                 return (
                     (content.origin, content.batch) if format_byte == ENVELOPE else (None, content)
                 )
-        raise PeerBroke("peer", f"sent a batch that does not decode: {first_error}")
+        raise PeerProtocolError("peer", f"sent a batch that does not decode: {first_error}")
 
 
 def _require_unique_tags(message_types: Sequence[type[PeerMessage]]) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from dynamo.errors import BadRequest, PeerBroke
+from dynamo.errors import BadRequest, PeerProtocolError
 from dynamo.runtime.byte_source import ByteSource
 
 CHUNK_BYTES_MAX = 4 * 1024 * 1024
@@ -60,11 +60,11 @@ def encode_statuses(statuses: Sequence[int]) -> bytes:
 
 
 def decode_statuses(peer: str, body: bytes, count: int) -> list[int]:
-    """Decode the response to a batch of `count` chunks. Raise `PeerBroke` if it is malformed."""
+    """Decode the response to a batch of `count` chunks. Raise `PeerProtocolError` if it is malformed."""
     try:
         statuses = _STATUSES.decode(body)
     except msgspec.DecodeError:
         statuses = []
     if len(statuses) != count:
-        raise PeerBroke(peer, "did not return a status for each chunk of a batch")
+        raise PeerProtocolError(peer, "did not return a status for each chunk of a batch")
     return statuses

@@ -56,20 +56,20 @@ class CommitWatermarks:
     by_name: dict[str, dict[str, MessageOrigin]] = attrs.field(factory=dict)
     """The header with the highest commit, per member and process start (most recent start last)."""
 
-    news: dict[str, MessageOrigin] = attrs.field(factory=dict)
+    unsaved: dict[str, MessageOrigin] = attrs.field(factory=dict)
     """Each member's newest watermark that is not yet persisted. The writer removes the entry."""
 
     def record_message(self, origin: MessageOrigin) -> None:
         boots = self.by_name.setdefault(origin.name, {})
         watermark = boots.get(origin.boot)
         if watermark is None:
-            boots[origin.boot] = self.news[origin.name] = origin
+            boots[origin.boot] = self.unsaved[origin.name] = origin
             if len(boots) > BOOTS_MAX:
                 del boots[next(iter(boots))]
         elif origin.commit > watermark.commit:
-            boots[origin.boot] = self.news[origin.name] = origin
+            boots[origin.boot] = self.unsaved[origin.name] = origin
 
-    def seen_of(self, name: str) -> tuple[MessageOrigin, ...]:
+    def watermarks_of(self, name: str) -> tuple[MessageOrigin, ...]:
         """Return a member's watermarks, which are sent in the response to its `hello`."""
         return tuple(self.by_name.get(name, {}).values())
 

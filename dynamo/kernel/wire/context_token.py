@@ -40,19 +40,19 @@ def signing_key(secret: bytes) -> bytes:
     return hashlib.blake2b(secret, digest_size=32, person=b"context key").digest()
 
 
-class Seal(NamedTuple):
+class SigningScheme(NamedTuple):
     """A token signing scheme: format byte, key and MAC length."""
 
-    form: int
+    format_byte: int
     secret: bytes
     size: int = _SIGNATURE_BYTES
 
-    def head(self, payload: bytes, bucket_id: bytes, key: str) -> bytes:
+    def make_header(self, payload: bytes, bucket_id: bytes, key: str) -> bytes:
         """Return the format byte and MAC that precede the encoded context in a token."""
         # The length separates the bucket id from the key, so two files never give the same bytes.
         message = len(bucket_id).to_bytes(2, "big") + bucket_id + key.encode() + b"\0" + payload
         mac = hashlib.blake2b(message, key=self.secret, digest_size=self.size, person=b"context")
-        return bytes((self.form,)) + mac.digest()
+        return bytes((self.format_byte,)) + mac.digest()
 
 
 class LayoutHolder(Protocol):
@@ -74,59 +74,63 @@ class ContextTokens:
         self._holder = view
 
     def use_secrets(self, secrets: Sequence[str | None]) -> None:
-        self._own = [None if secret is None else signing_key(secret.encode()) for secret in secrets]
+        self._signing_keys = [
+            None if secret is None else signing_key(secret.encode()) for secret in secrets
+        ]
 
     def layout_keys(self) -> list[bytes]:
         """Return the signing keys of a cluster that has no secret."""
         return [self._holder.layout.shared_key]
 
-    def own_seal(self) -> Seal:
+    def signing_scheme(self) -> SigningScheme:
         """Return the scheme with which this node signs new tokens."""
-        return Seal(FORMAT, self._own[0] or self.layout_keys()[0])
+        return SigningScheme(FORMAT, self._signing_keys[0] or self.layout_keys()[0])
 
-    def accepted_seals(self) -> list[Seal]:
+    def accepted_schemes(self) -> list[SigningScheme]:
         """Return the signing schemes that this node accepts."""
         return [
-            Seal(FORMAT, k) for key in self._own for k in ([key] if key else self.layout_keys())
+            SigningScheme(FORMAT, k)
+            for key in self._signing_keys
+            for k in ([key] if key else self.layout_keys())
         ]
 
     def encode(self, context: Context, bucket_id: bytes, key: str) -> str:
         """Return a token for `context` that is valid only for this bucket and key."""
         payload = _encoder.encode(dict(context))
-        token_bytes = self.own_seal().head(payload, bucket_id, key) + payload
+        token_bytes = self.signing_scheme().make_header(payload, bucket_id, key) + payload
         return base64.urlsafe_b64encode(token_bytes).rstrip(b"=").decode()
 
     def decode(self, token: str, bucket_id: bytes, key: str) -> dict[str, int]:
         """Return a token's context. Raises `BadRequest` if the token is invalid for this file."""
         if len(token) > TOKEN_CHARS_MAX:
-            raise _bad("The context is too long. This cluster did not issue it.")
+            raise _bad_context("The context is too long. This cluster did not issue it.")
         try:
             token_bytes = base64.b64decode(
                 token + "=" * (-len(token) % 4), altchars=b"-_", validate=True
             )
         except (binascii.Error, ValueError):
-            raise _bad("The context is not valid. This cluster did not issue it.") from None
-        for scheme in self.accepted_seals():
+            raise _bad_context("The context is not valid. This cluster did not issue it.") from None
+        for scheme in self.accepted_schemes():
             header = token_bytes[: 1 + scheme.size]
             payload = token_bytes[1 + scheme.size :]
-            if hmac.compare_digest(header, scheme.head(payload, bucket_id, key)):
+            if hmac.compare_digest(header, scheme.make_header(payload, bucket_id, key)):
                 break
         else:
-            raise _bad(
+            raise _bad_context(
                 "This cluster did not issue the context for this file, or it is damaged. Read "
                 "the file again and send the context of that response."
             )
         try:
             context = _decoder.decode(payload)
         except (msgspec.MsgspecError, RecursionError):
-            raise _bad("The context is not valid. This cluster did not issue it.") from None
+            raise _bad_context("The context is not valid. This cluster did not issue it.") from None
         if len(context) > ACTORS_MAX or not all(
             0 < counter < COUNTER_LIMIT and 0 < len(actor) <= ACTOR_CHARS_MAX
             for actor, counter in context.items()
         ):
-            raise _bad("The context contains an impossible counter.")
+            raise _bad_context("The context contains an impossible counter.")
         return context
 
 
-def _bad(detail: str) -> BadRequest:
+def _bad_context(detail: str) -> BadRequest:
     return BadRequest("bad_context", detail)

@@ -18,7 +18,7 @@ TOMBSTONES = Lane(1)
 class LayoutReply(PeerReply, frozen=True, tag=40):
     layout: Layout
     """The peer's layout. A positive vote usually carries only its version and lineage id
-    (`vote`)."""
+    (`make_vote`)."""
 
     promise: AcceptorState = AcceptorState()
     """The peer's Paxos acceptor state for the next layout."""
@@ -60,7 +60,7 @@ class LayoutLearn(PeerRequest[LayoutReply], frozen=True, tag=43):
     layout: Layout
 
 
-def vote(layout: Layout, promise: AcceptorState, yes: bool, forgot: bool) -> LayoutReply:
+def make_vote(layout: Layout, promise: AcceptorState, yes: bool, forgot: bool) -> LayoutReply:
     """Build an acceptor's reply, omitting the large layouts that the proposer already has."""
     if not yes or layout.version >= promise.version:
         return LayoutReply(layout, promise, yes, forgot)

@@ -10,7 +10,7 @@ from dynamo.errors import (
     NoSuchBucket,
     NotReady,
     Overloaded,
-    PeerBroke,
+    PeerProtocolError,
     PeerRefused,
     QuorumNotMet,
     StorageFault,
@@ -18,7 +18,7 @@ from dynamo.errors import (
 )
 from dynamo.kernel.wire.peer_messages import ErrorReply
 
-AGAIN = ErrorReply("again", "The answers to this batch are too large for one message.")
+RETRY_REPLY = ErrorReply("again", "The answers to this batch are too large for one message.")
 """Replaces a reply that did not fit into the message. The sender repeats the request in its next
 batch."""
 
@@ -30,8 +30,8 @@ def encode_error(error: DynamoError) -> ErrorReply:
         return ErrorReply(
             error.code,
             str(error),
-            numbers=(error.answered, error.needed),
-            texts=(error.operation, error.why),
+            numbers=(error.responded, error.needed),
+            texts=(error.operation, error.reason),
         )
     if isinstance(error, Overloaded):
         return ErrorReply(error.code, str(error), texts=(error.queue,))
@@ -55,4 +55,4 @@ def decode_error(peer: str, reply: ErrorReply) -> DynamoError:
     for error_type in (StorageFull, Corrupt, NotReady, StorageFault):
         if reply.code == error_type.code:
             return error_type(f"{peer}: {reply.detail}")
-    return PeerBroke(peer, reply.detail)
+    return PeerProtocolError(peer, reply.detail)

@@ -28,28 +28,28 @@ def certified_name(member: str) -> str:
     return hashlib.blake2b(member.encode(), digest_size=16, person=b"member name").hexdigest()
 
 
-def authority(secret: str, cluster: str) -> bytes:
+def make_ca_certificate(secret: str, cluster: str) -> bytes:
     """Return the CA's certificate in PEM. It is the same on all members."""
     key = _authority_key(secret, cluster)
     name = _authority_name(key)
-    builder = _builder(name, name, key, serial=1).add_extension(
+    builder = _make_builder(name, name, key, serial=1).add_extension(
         x509.BasicConstraints(ca=True, path_length=0), critical=True
     )
     return builder.sign(key, None).public_bytes(Encoding.PEM)
 
 
-def certify(secret: str, cluster: str, member: str, serial: int) -> CertificateWithKey:
+def issue_certificate(secret: str, cluster: str, member: str, serial: int) -> CertificateWithKey:
     """Return a new certificate for a member. `serial` is a random number above 1."""
     key = Ed25519PrivateKey.generate()
     authority_key = _authority_key(secret, cluster)
-    subject = _name(certified_name(member))
+    subject = _make_name(certified_name(member))
     issuer = _authority_name(authority_key)
-    certificate = _builder(subject, issuer, key, serial).sign(authority_key, None)
+    certificate = _make_builder(subject, issuer, key, serial).sign(authority_key, None)
     private_pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     return CertificateWithKey(certificate.public_bytes(Encoding.PEM), private_pem)
 
 
-def _builder(
+def _make_builder(
     subject: x509.Name, issuer: x509.Name, key: Ed25519PrivateKey, serial: int
 ) -> x509.CertificateBuilder:
     return (
@@ -72,8 +72,8 @@ def _authority_name(key: Ed25519PrivateKey) -> x509.Name:
     """Return a name unique to this CA key. OpenSSL looks up CAs by name, and several are trusted
     during secret rotation."""
     digest = hashlib.blake2b(key.public_key().public_bytes_raw(), digest_size=16)
-    return _name(digest.hexdigest())
+    return _make_name(digest.hexdigest())
 
 
-def _name(common_name: str) -> x509.Name:
+def _make_name(common_name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from dynamo.errors import PeerBroke
+from dynamo.errors import PeerProtocolError
 from dynamo.kernel.events import NoticeReport
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.layout.host_disks import HostDisk
@@ -152,7 +152,7 @@ class NodeInfo(msgspec.Struct, frozen=True):
         return self.speaks
 
 
-_hello = msgspec.json.Decoder(NodeInfo)
+_hello_decoder = msgspec.json.Decoder(NodeInfo)
 
 
 def encode_hello(hello: NodeInfo) -> bytes:
@@ -160,8 +160,10 @@ def encode_hello(hello: NodeInfo) -> bytes:
 
 
 def decode_hello(data: bytes) -> NodeInfo:
-    """Decode a `hello` response. Raises `PeerBroke` if it is invalid."""
+    """Decode a `hello` response. Raises `PeerProtocolError` if it is invalid."""
     try:
-        return _hello.decode(data)
+        return _hello_decoder.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise PeerBroke("peer", f"sent invalid information about itself: {error}") from error
+        raise PeerProtocolError(
+            "peer", f"sent invalid information about itself: {error}"
+        ) from error

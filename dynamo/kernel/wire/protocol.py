@@ -82,7 +82,7 @@ BUCKET_RANGES = RELEASE_0_7
 SPEAKS = (FORWARDED_WRITES, RELEASE_0_7)
 """The oldest and newest protocol version that this release supports."""
 
-_PUBLISHED = re.compile(rb"v(\d{1,9});")
+_VERSION_PATTERN = re.compile(rb"v(\d{1,9});")
 
 
 def encode_version(newest: int) -> bytes:
@@ -93,5 +93,5 @@ def encode_version(newest: int) -> bytes:
 def decode_version(meta: bytes) -> int:
     """Extract a member's newest protocol version from gossip; `UNKNOWN` for releases before
     0.2.0."""
-    match = _PUBLISHED.search(meta)
+    match = _VERSION_PATTERN.search(meta)
     return int(match[1]) if match else UNKNOWN

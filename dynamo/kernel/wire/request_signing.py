@@ -57,13 +57,13 @@ class Signer:
     def sign(self, now: float, method: bytes, path: bytes, body: bytes) -> bytes:
         """Return a request's signature header value. `now` is Unix time."""
         stamp = b"%.3f" % now
-        return stamp + b":" + _mac(self._keys[0], stamp, method, path, body)
+        return stamp + b":" + _compute_mac(self._keys[0], stamp, method, path, body)
 
-    def announce(self, now: float, method: bytes, path: bytes, length: int) -> bytes:
+    def sign_length(self, now: float, method: bytes, path: bytes, length: int) -> bytes:
         """Return the value of the header `ANNOUNCED` for a body of `length` bytes."""
         return self.sign(now, b"announced " + method, path, b"%d" % length)
 
-    def verify_announced(
+    def verify_length(
         self, now: float, header: bytes, method: bytes, path: bytes, length: int | None
     ) -> bool:
         """Return True if `header` is a valid signature of this body length (None: unknown)."""
@@ -81,11 +81,12 @@ class Signer:
         except ValueError:
             return False
         return is_fresh and any(
-            hmac.compare_digest(mac, _mac(key, stamp, method, path, body)) for key in self._keys
+            hmac.compare_digest(mac, _compute_mac(key, stamp, method, path, body))
+            for key in self._keys
         )
 
 
-def _mac(key: bytes, stamp: bytes, method: bytes, path: bytes, body: bytes) -> bytes:
+def _compute_mac(key: bytes, stamp: bytes, method: bytes, path: bytes, body: bytes) -> bytes:
     mac = hashlib.blake2b(key=key, digest_size=32)
     for part in (stamp, method, path):
         # The length keeps an attacker from moving bytes from one part to the next.

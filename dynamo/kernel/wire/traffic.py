@@ -11,7 +11,7 @@ import msgspec
 WINDOW_S = 10.0
 """Minimum window over which rate and latency are measured."""
 
-EVERY_S = 1.0
+SAMPLE_INTERVAL_S = 1.0
 """Minimum interval between samples."""
 
 MINUTE_S = 60.0
@@ -38,7 +38,7 @@ class RequestCounts:
     requests: int
     failed: int
 
-    spread: tuple[int, ...]
+    histogram: tuple[int, ...]
     """Counts of the latency histogram's buckets."""
 
 
@@ -50,10 +50,10 @@ class TrafficMeter:
 
     def __init__(self, bounds: Sequence[float]) -> None:
         self._bounds = bounds
-        self._recent: deque[tuple[float, RequestCounts]] = deque()
+        self._samples: deque[tuple[float, RequestCounts]] = deque()
         """Samples from the last `WINDOW_S` seconds, plus the one before."""
 
-        self._minutes: deque[tuple[float, int]] = deque()
+        self._failure_samples: deque[tuple[float, int]] = deque()
         """The cumulative failure count, sampled each minute for the last hour."""
 
         self._traffic = TrafficReport(0.0, None, 0)
@@ -63,9 +63,9 @@ class TrafficMeter:
 
         Call this every few seconds, because it compares with earlier samples.
         """
-        samples = self._recent
-        failure_samples = self._minutes
-        if samples and now - samples[-1][0] < EVERY_S:
+        samples = self._samples
+        failure_samples = self._failure_samples
+        if samples and now - samples[-1][0] < SAMPLE_INTERVAL_S:
             return self._traffic
         counts = read_counts()
         samples.append((now, counts))
@@ -77,8 +77,14 @@ class TrafficMeter:
             failure_samples.popleft()
         oldest_time, oldest_counts = samples[0]
         self._traffic = TrafficReport(
-            round((counts.requests - oldest_counts.requests) / max(now - oldest_time, EVERY_S), 2),
-            self._p99([n - m for n, m in zip(counts.spread, oldest_counts.spread, strict=True)]),
+            round(
+                (counts.requests - oldest_counts.requests)
+                / max(now - oldest_time, SAMPLE_INTERVAL_S),
+                2,
+            ),
+            self._p99(
+                [n - m for n, m in zip(counts.histogram, oldest_counts.histogram, strict=True)]
+            ),
             counts.failed - failure_samples[0][1],
         )
         return self._traffic

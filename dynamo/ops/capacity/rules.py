@@ -40,7 +40,7 @@ class GrowthRate(NamedTuple):
     bytes_per_day: int
     """Negative if usage is shrinking."""
 
-    known_s: float
+    period_s: float
     """The period over which the rate was measured."""
 
 
@@ -53,14 +53,14 @@ class UsageHistory:
     steady_since: int = 0
     """When rebalancing was last active. Earlier samples are excluded from the disk growth rate."""
 
-    def until(self, now: float) -> list[UsageSample]:
+    def samples_until(self, now: float) -> list[UsageSample]:
         return [sample for sample in self.samples if sample.at <= now]
 
     def is_due(self, now: float) -> bool:
         """Return True if there is no sample from the last hour, or since rebalancing ended."""
         has_settled = now - self.steady_since >= SETTLED_S
         cutoff = max(now - HOUR_S + 1, self.steady_since if has_settled else 0)
-        return all(sample.at < cutoff for sample in self.until(now))
+        return all(sample.at < cutoff for sample in self.samples_until(now))
 
     def add(self, new_sample: UsageSample) -> UsageHistory:
         """Return the history with a sample added, and earlier days thinned to one sample each."""
@@ -79,8 +79,10 @@ class UsageHistory:
 
         The last day's rate is used instead if it is higher and would fill the disk within a week.
         """
-        steady_samples = [sample for sample in self.until(now) if sample.at >= self.steady_since]
-        baselines = (_start(steady_samples, now, seconds) for seconds in (WEEK_S, DAY_S))
+        steady_samples = [
+            sample for sample in self.samples_until(now) if sample.at >= self.steady_since
+        ]
+        baselines = (_find_baseline(steady_samples, now, seconds) for seconds in (WEEK_S, DAY_S))
         rates = [
             GrowthRate(
                 round((used_bytes - baseline.disk) * DAY_S / (now - baseline.at)), now - baseline.at
@@ -98,11 +100,11 @@ class UsageHistory:
 
     def growth(self, now: float, file_bytes: int) -> tuple[int, float] | None:
         """Return bucket growth over about a week as (bytes, seconds); None in the first hour."""
-        baseline = _start(self.until(now), now, WEEK_S)
+        baseline = _find_baseline(self.samples_until(now), now, WEEK_S)
         return None if baseline is None else (file_bytes - baseline.files, now - baseline.at)
 
 
-def _start(samples: Sequence[UsageSample], now: float, age_s: float) -> UsageSample | None:
+def _find_baseline(samples: Sequence[UsageSample], now: float, age_s: float) -> UsageSample | None:
     """Return the sample whose age is closest to `age_s`, among those at least an hour old."""
     old_samples = (sample for sample in samples if now - sample.at >= HOUR_S)
     return min(old_samples, key=lambda sample: abs(now - sample.at - age_s), default=None)

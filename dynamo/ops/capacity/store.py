@@ -21,7 +21,7 @@ from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.log import make_logger
 from dynamo.ops.capacity.rules import GrowthRate, UsageHistory, UsageSample
 
-ROOM = b"room:1"
+USAGE_HISTORY_KEY = b"room:1"
 """Key of the usage history in the `meta` table. A format change needs a new suffix.
 
 The value is `steady_since` followed by the samples.
@@ -58,12 +58,12 @@ class UsageStore:
     wall_clock: Callable[[], float]
     history: UsageHistory = attrs.field(factory=UsageHistory)
 
-    pace: GrowthRate | None = None
+    growth_rate: GrowthRate | None = None
     """The disk's growth rate at the last `measure`."""
 
     def load(self) -> None:
         try:
-            data = read_fact(self.disk.engine.view(), ROOM)
+            data = read_fact(self.disk.engine.view(), USAGE_HISTORY_KEY)
             if data is not None:
                 rows = _SAMPLE.iter_unpack(data[_STEADY_SINCE.size :])
                 samples = tuple(map(UsageSample._make, rows))
@@ -78,8 +78,12 @@ class UsageStore:
         if space is not None:
             used_bytes = space.size - space.free
             free_bytes = usable_bytes(space)
-            self.pace = self.history.disk_growth_rate(self.wall_clock(), used_bytes, free_bytes)
-            self.disk.health.bytes_per_day = None if self.pace is None else self.pace.bytes_per_day
+            self.growth_rate = self.history.disk_growth_rate(
+                self.wall_clock(), used_bytes, free_bytes
+            )
+            self.disk.health.bytes_per_day = (
+                None if self.growth_rate is None else self.growth_rate.bytes_per_day
+            )
 
     def record_rebalancing(self) -> None:
         """Record that rebalancing is in progress. This is persisted with the next sample."""
@@ -91,4 +95,6 @@ class UsageStore:
         self.history = history = self.history.add(sample)
         rows = (_SAMPLE.pack(*sample) for sample in history.samples)
         data = _STEADY_SINCE.pack(history.steady_since) + b"".join(rows)
-        return self.committer.submit(frees_space(lambda txn: write_fact(txn, ROOM, data)))
+        return self.committer.submit(
+            frees_space(lambda txn: write_fact(txn, USAGE_HISTORY_KEY, data))
+        )

@@ -26,10 +26,10 @@ from dynamo.ops.cluster.operator_json import (
 from dynamo.ops.erasure_coding_forecasts import CodeForecasts
 from dynamo.text.timestamps import timestamp
 
-LISTED_MAX = 100
+LISTED_BUCKETS_MAX = 100
 """The maximum number of buckets in `GET /v1/room`, largest first."""
 
-METERED_MAX = 1000
+METERED_BUCKETS_MAX = 1000
 """The maximum number of buckets with per-bucket metrics, largest first."""
 
 log = make_logger()
@@ -45,7 +45,7 @@ class CapacityWatch:
     node_state: NodeState
     codes: CodeForecasts = attrs.field(factory=CodeForecasts)
 
-    _largest: list[tuple[str, BucketTotal]] = attrs.field(factory=list)
+    _largest_buckets: list[tuple[str, BucketTotal]] = attrs.field(factory=list)
     """The (name, totals) of each bucket at the last count, largest first."""
 
     _file_systems: dict[str, str] = attrs.field(factory=dict)
@@ -56,27 +56,27 @@ class CapacityWatch:
     _is_sampling: bool = False
     _is_stopped: bool = False
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Update the growth rate, and take a sample if one is due. Called periodically."""
         store = self.store
         view = self.totals.view
         if store.disk.health.space is None or not view.joined:
             return
-        if view.second_ring is not None or self.node_state.refilling:
+        if view.second_ring is not None or self.node_state.is_refilling:
             store.record_rebalancing()
         store.measure()
         if not self._is_sampling and store.history.is_due(store.wall_clock()):
             self._is_sampling = True
-            Deferred.fromCoroutine(self._sample()).addErrback(
+            Deferred.fromCoroutine(self._record_sample()).addErrback(
                 lambda failure: log.failure("Could not record disk usage", failure=failure)
             )
 
     def stop(self) -> None:
         self._is_stopped = True
 
-    async def _sample(self) -> None:
+    async def _record_sample(self) -> None:
         try:
-            used_bytes = await self._count()
+            used_bytes = await self._refresh_totals()
             space = self.store.disk.health.space
             if used_bytes is not None and space is not None and not self._is_stopped:
                 await self.store.add(used_bytes, space)
@@ -85,12 +85,12 @@ class CapacityWatch:
         finally:
             self._is_sampling = False
 
-    async def _count(self) -> int | None:
+    async def _refresh_totals(self) -> int | None:
         """Refresh the bucket totals and return their sum, or None if no member responds."""
         buckets = list(self.buckets.live.values())
         self._counted_at = self.totals.clock.seconds()
-        totals = await self.totals.of(buckets) if buckets else {}
-        self._largest = sorted(totals.items(), key=lambda item: (-item[1].bytes, item[0]))
+        totals = await self.totals.count(buckets) if buckets else {}
+        self._largest_buckets = sorted(totals.items(), key=lambda item: (-item[1].bytes, item[0]))
         return sum(total.bytes for total in totals.values()) if totals or not buckets else None
 
     async def report(self) -> RoomJson:
@@ -98,19 +98,19 @@ class CapacityWatch:
         view = self.totals.view
         history = self.store.history
         await view.refresh()
-        used_bytes = await self._count() if view.joined else None
+        used_bytes = await self._refresh_totals() if view.joined else None
         shares_by_scheme = await self.codes.shares()
-        replica_shares = self._shares()
+        replica_shares = self._replica_shares()
         coded_capacities = {
-            scheme: find_capacity(self._disks(shares))
+            scheme: find_capacity(self._member_disks(shares))
             for scheme, shares in shares_by_scheme.items()
         }
         now = self.store.wall_clock()
-        disks = list(self._disks(replica_shares))
+        disks = list(self._member_disks(replica_shares))
         capacity = find_capacity(disks)
         growth = None if used_bytes is None else history.growth(now, used_bytes)
         reporting_hosts = {disk.node for disk in disks}
-        past_sizes = [(sample.at, sample.files) for sample in history.until(now)]
+        past_sizes = [(sample.at, sample.files) for sample in history.samples_until(now)]
         return RoomJson(
             used=used_bytes,
             fits=None if capacity is None else capacity.fits,
@@ -119,17 +119,17 @@ class CapacityWatch:
                 for scheme, coded_capacity in coded_capacities.items()
                 if coded_capacity is not None
             },
-            copies=self._copies(),
+            copies=self._count_replicas(),
             disks=None if capacity is None else DisksJson(capacity.size, capacity.free),
-            not_counted=[host for host in self._hosts() if host not in reporting_hosts],
+            not_counted=[host for host in self._list_hosts() if host not in reporting_hosts],
             growth=None if growth is None else GrowthJson(growth[0], round(growth[1] / DAY_S, 3)),
             full_in_seconds=None if capacity is None else capacity.full_in_s,
             full_first=None if capacity is None else capacity.full_first,
             buckets=[
                 BucketSizeJson(name, total.bytes, total.objects)
-                for name, total in self._largest[:LISTED_MAX]
+                for name, total in self._largest_buckets[:LISTED_BUCKETS_MAX]
             ],
-            bucket_count=len(self._largest),
+            bucket_count=len(self._largest_buckets),
             history=[
                 RoomSampleJson(timestamp(int(sampled_at * 1000)), size)
                 for sampled_at, size in (
@@ -138,23 +138,23 @@ class CapacityWatch:
             ],
         )
 
-    def _copies(self) -> int:
-        return min(self.totals.defaults.n, len(self._hosts()))
+    def _count_replicas(self) -> int:
+        return min(self.totals.defaults.n, len(self._list_hosts()))
 
-    def _hosts(self) -> list[str]:
+    def _list_hosts(self) -> list[str]:
         return hosts_of(member.name for member in self.totals.view.ring.members)
 
-    def _shares(self) -> dict[str, float]:
+    def _replica_shares(self) -> dict[str, float]:
         """Return the fraction of all files that each ring member stores."""
         ring = self.totals.view.ring
         partition_counts = {
             member.name: ring.partitions_owned(member.name) for member in ring.members
         }
         total = max(sum(partition_counts.values()), 1)
-        copies = self._copies()
+        copies = self._count_replicas()
         return {name: copies * count / total for name, count in partition_counts.items()}
 
-    def _disks(self, shares: Mapping[str, float]) -> Iterator[MemberDisk]:
+    def _member_disks(self, shares: Mapping[str, float]) -> Iterator[MemberDisk]:
         """Yield the known disks of the members in `shares`."""
         view = self.totals.view
         members = view.members()
@@ -193,7 +193,7 @@ class CapacityWatch:
         if view.joined and (
             counted_at is None or self.totals.clock.seconds() >= counted_at + len(view.ring.members)
         ):
-            await self._count()
+            await self._refresh_totals()
 
     def readings(self) -> Iterable[Gauge]:
         """Yield the metrics of this node's disk, and of the buckets in the whole cluster."""
@@ -206,7 +206,7 @@ class CapacityWatch:
                 yield Gauge("disk_free_inodes", {(): space.inodes_free})
             if space.bytes_per_day is not None:
                 yield Gauge("disk_growth_bytes_per_day", {(): space.bytes_per_day})
-        largest_buckets = self._largest[:METERED_MAX]
+        largest_buckets = self._largest_buckets[:METERED_BUCKETS_MAX]
         yield Gauge(
             "bucket_bytes", {(name,): total.bytes for name, total in largest_buckets}, ("bucket",)
         )

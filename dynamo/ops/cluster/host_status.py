@@ -7,7 +7,7 @@ from typing import TypeVar
 
 import attrs
 
-from dynamo.kernel.hosts import by_host, host_of
+from dynamo.kernel.hosts import host_of, members_by_host
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.wire.node_info import DiskSpace
@@ -25,7 +25,7 @@ def group_by_host(members: Iterable[MemberStatus]) -> dict[str, list[MemberStatu
     members_by_name = {member.name: member for member in members}
     return {
         host: [members_by_name[name] for name in names]
-        for host, names in by_host(members_by_name).items()
+        for host, names in members_by_host(members_by_name).items()
     }
 
 
@@ -46,27 +46,27 @@ def host_status(processes: Sequence[MemberStatus]) -> MemberStatus:
         objects=sum(process.objects for process in processes),
         bytes=sum(process.bytes for process in processes),
         hints=sum(process.hints for process in processes),
-        last_heard=min(_known(process.last_heard for process in processes), default=None),
-        started=min(_known(process.started for process in processes), default=None),
-        round_trip=max(_known(process.round_trip for process in processes), default=None),
-        sync=max(_known(process.sync for process in processes), default=None),
-        refill=_add_refills(_known(process.refill for process in processes)),
-        disk=_add_disks(_known(process.disk for process in _storing(processes))),
-        traffic=_add_traffic(_known(process.traffic for process in processes)),
+        last_heard=min(_drop_none(process.last_heard for process in processes), default=None),
+        started=min(_drop_none(process.started for process in processes), default=None),
+        round_trip=max(_drop_none(process.round_trip for process in processes), default=None),
+        sync=max(_drop_none(process.sync for process in processes), default=None),
+        refill=_merge_refills(_drop_none(process.refill for process in processes)),
+        disk=_merge_disks(_drop_none(process.disk for process in _storage_processes(processes))),
+        traffic=_merge_traffic(_drop_none(process.traffic for process in processes)),
     )
 
 
-def _storing(processes: Sequence[MemberStatus]) -> Sequence[MemberStatus]:
+def _storage_processes(processes: Sequence[MemberStatus]) -> Sequence[MemberStatus]:
     """Return the processes that store data. The primary is omitted if it serves no listed disk."""
     disks = processes[0].disks
     return processes[1:] if disks and all(disk.index for disk in disks) else processes
 
 
-def _known(values: Iterable[T | None]) -> list[T]:
+def _drop_none(values: Iterable[T | None]) -> list[T]:
     return [value for value in values if value is not None]
 
 
-def _add_refills(refills: Sequence[Progress]) -> Progress | None:
+def _merge_refills(refills: Sequence[Progress]) -> Progress | None:
     if not refills:
         return None
     return Progress(
@@ -74,27 +74,27 @@ def _add_refills(refills: Sequence[Progress]) -> Progress | None:
         sum(refill.partitions_left for refill in refills),
         sum(refill.bytes for refill in refills),
         sum(refill.bytes_per_second for refill in refills),
-        max(_known(refill.seconds_left for refill in refills), default=None),
+        max(_drop_none(refill.seconds_left for refill in refills), default=None),
         next((refill.waits_for for refill in refills if refill.waits_for), ""),
     )
 
 
-def _add_disks(spaces: Sequence[DiskSpace]) -> DiskSpace | None:
+def _merge_disks(spaces: Sequence[DiskSpace]) -> DiskSpace | None:
     """Return the space of a host. A disk that several processes use counts once."""
     disks = list({space.id: space for space in reversed(spaces)}.values())
     if len(disks) < 2:
         return disks[0] if disks else None
-    growth_rates = _known(disk.bytes_per_day for disk in disks)
+    growth_rates = _drop_none(disk.bytes_per_day for disk in disks)
     size = sum(disk.size for disk in disks)
     free = sum(disk.free for disk in disks)
     return DiskSpace(size, free, "", sum(growth_rates) if growth_rates else None)
 
 
-def _add_traffic(reports: Sequence[TrafficReport]) -> TrafficReport | None:
+def _merge_traffic(reports: Sequence[TrafficReport]) -> TrafficReport | None:
     if not reports:
         return None
     return TrafficReport(
         round(sum(report.requests_per_second for report in reports), 2),
-        max(_known(report.p99 for report in reports), default=None),
+        max(_drop_none(report.p99 for report in reports), default=None),
         sum(report.failed_last_hour for report in reports),
     )

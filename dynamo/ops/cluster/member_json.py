@@ -18,7 +18,7 @@ from dynamo.kernel.storage.disk.disk import PROBE_BYTES
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.capacity.store import usable_bytes
 from dynamo.ops.cluster.host_status import host_status
-from dynamo.rest.parameters import Moment
+from dynamo.rest.parameters import Timestamp
 from dynamo.text.timestamps import timestamp
 
 
@@ -51,7 +51,7 @@ class ProcessJson(msgspec.Struct):
     """The progress of disk recovery, or null if none is running."""
 
     version: str | None
-    started: Moment | None
+    started: Timestamp | None
     disk: DiskSpace | None
     s3: str | None
     """The address for S3."""

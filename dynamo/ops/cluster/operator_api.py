@@ -10,13 +10,13 @@ from msgspec import UNSET, UnsetType
 
 from dynamo.config import Config
 from dynamo.errors import DynamoError
-from dynamo.http.errors import JSON, RETRY_AFTER, Answer, json_answer
+from dynamo.http.errors import JSON, RETRY_AFTER, HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Returned, describe
+from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.shared_page import SharedPage
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.coordinator.inspection import PATIENCE_S, inspect_key
+from dynamo.kernel.coordinator.inspection import INSPECT_TIMEOUT_S, inspect_key
 from dynamo.kernel.hosts import host_of, hosts_of, index_of
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.model.actors import short_names
@@ -45,53 +45,56 @@ from dynamo.ops.cluster.operator_json import (
 )
 from dynamo.ops.cluster.ring_api import change_json
 from dynamo.ops.problems.self_check import SelfCheck
-from dynamo.ops.startup_log import warnings
+from dynamo.ops.startup_log import security_warnings
 from dynamo.rest.permissions import permissions_of
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.outcomes import gather_results
 from dynamo.text.timestamps import timestamp
 
-TEXT = [(b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8")]
+METRICS_HEADERS = [(b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8")]
 
 BUCKETS_MAX = 100
 """The number of unavailable buckets of each kind that `/readyz` names."""
 
 
 class OperatorApi:
-    """The routes for operators. `asks_for_keys` is True if clients need an access key."""
+    """The routes for operators. `requires_keys` is True if clients need an access key."""
 
     def __init__(
-        self, kernel: Kernel, config: Config, self_check: SelfCheck, *, asks_for_keys: bool
+        self, kernel: Kernel, config: Config, self_check: SelfCheck, *, requires_keys: bool
     ) -> None:
         self.kernel = kernel
         self.view = kernel.cluster.view
-        self.check = self_check
-        self._asks_for_keys = asks_for_keys
-        self._warnings = tuple(warnings(config, asks_for_keys=asks_for_keys))
-        metrics_page = SharedPage(kernel.env.reactor, kernel.env.metrics.pieces)
-        repair_page = SharedPage(kernel.env.reactor, self._comparisons)
+        self.self_check = self_check
+        self._requires_keys = requires_keys
+        self._warnings = tuple(security_warnings(config, requires_keys=requires_keys))
+        metrics_page = SharedPage(kernel.env.reactor, kernel.env.metrics.iter_text)
+        repair_page = SharedPage(kernel.env.reactor, self._encode_repair_status)
         self_check.processes.topics["metrics"] = lambda _: metrics_page.get()
         self_check.processes.topics["repair"] = lambda _: repair_page.get()
 
     app = ApiRoutes()
 
     @app.route("/healthz", methods=["GET"])
-    @describe("Node", needs="greeting", answers={200: HealthJson})
-    def check_health(self, request: Request) -> Answer:
+    @describe("Node", needs="greeting", responses={200: HealthJson})
+    def check_health(self, request: Request) -> HttpResponse:
         """Check that the process is up."""
-        return json_answer(HealthJson("up", node=self._name(request)))
+        return json_response(HealthJson("up", node=self._visible_name(request)))
 
     @app.route("/readyz", methods=["GET"])
     @describe(
         "Node",
         needs="greeting",
-        answers={200: HealthJson, 503: Returned(HealthJson, "The node cannot serve clients now.")},
+        responses={
+            200: HealthJson,
+            503: ResponseSpec(HealthJson, "The node cannot serve clients now."),
+        },
     )
-    def check_readiness(self, request: Request) -> Answer:
+    def check_readiness(self, request: Request) -> HttpResponse:
         """Check that the node can serve clients."""
-        problem = self.check.why_host_not_ready()
-        health = HealthJson("ready", node=self._name(request))
+        problem = self.self_check.host_readiness_problem()
+        health = HealthJson("ready", node=self._visible_name(request))
         # Failing buckets do not change the status, or a balancer would drop all nodes at once.
-        buckets = self.check.redundancy.unavailable_buckets()
+        buckets = self.self_check.redundancy.unavailable_buckets()
         if self.view.joined and any(buckets.values()):
             health.failing = [kind for kind, actor_names in buckets.items() if actor_names]
             if request.access.kind in ("everybody", "admin"):
@@ -99,14 +102,14 @@ class OperatorApi:
                     kind: names[:BUCKETS_MAX] for kind, names in buckets.items()
                 }
         if problem is None:
-            return json_answer(health)
+            return json_response(health)
         health.status = "not ready"
         health.problem = problem.code
         if request.access.kind != "nobody":
             health.detail = problem.says
-        return json_answer(health, 503, [RETRY_AFTER])
+        return json_response(health, 503, [RETRY_AFTER])
 
-    def _name(self, request: Request) -> str | UnsetType:
+    def _visible_name(self, request: Request) -> str | UnsetType:
         """Return the node's name, unless the client is unauthenticated."""
         return UNSET if request.access.kind == "nobody" else host_of(self.view.name)
 
@@ -114,25 +117,25 @@ class OperatorApi:
     @describe(
         "Node",
         needs="metrics",
-        answers={200: Returned({"text/plain": str}, "Prometheus' text format.")},
+        responses={200: ResponseSpec({"text/plain": str}, "Prometheus' text format.")},
     )
-    async def get_metrics(self, request: Request) -> Answer:
+    async def get_metrics(self, request: Request) -> HttpResponse:
         """Get the metrics of this node."""
-        self_check = self.check
-        await all_results(
-            [self_check.room.count_for_metrics(), self_check.redundancy.refresh_if_old()]
+        self_check = self.self_check
+        await gather_results(
+            [self_check.capacity.count_for_metrics(), self_check.redundancy.refresh_if_old()]
         )
-        return Answer(200, TEXT, await self.check.processes.metrics_page())
+        return HttpResponse(200, METRICS_HEADERS, await self.self_check.processes.metrics_page())
 
     @app.route("/v1/room", methods=["GET"])
-    @describe("Cluster", answers={200: RoomJson})
-    async def get_room(self, request: Request) -> Answer:
+    @describe("Cluster", responses={200: RoomJson})
+    async def get_room(self, request: Request) -> HttpResponse:
         """Get the used and free capacity, the largest buckets, and a forecast."""
-        return json_answer(await self.check.room.report())
+        return json_response(await self.self_check.capacity.report())
 
     @app.route("/v1/cluster", methods=["GET"])
-    @describe("Cluster", answers={200: ClusterJson})
-    async def get_cluster(self, request: Request) -> Answer:
+    @describe("Cluster", responses={200: ClusterJson})
+    async def get_cluster(self, request: Request) -> HttpResponse:
         """Get all known nodes, and the ring change in progress."""
         await self.view.refresh()
         ring = self.view.ring
@@ -145,14 +148,14 @@ class OperatorApi:
             ring_version=ring.version,
             members=[host_json(processes, ring) for processes in hosts.values()],
             change=change_json(self.view, changes, change_progress(self.kernel)),
-            gossip=self._gossip(),
+            gossip=self._gossip_json(),
             oldest_protocol=self.view.protocol.oldest,
-            access="keys" if self._asks_for_keys else "open",
+            access="keys" if self._requires_keys else "open",
             warnings=self._warnings,
             last_backup=self._last_backup(),
             evicted=[member.name for member in self.view.layout.evicted],
         )
-        return json_answer(cluster_json)
+        return json_response(cluster_json)
 
     def _last_backup(self) -> BackupAgeJson | None:
         if (backup := read_last_backup(self.kernel.storage.buckets.get(LAST_BACKUP))) is None:
@@ -160,7 +163,7 @@ class OperatorApi:
         age_s = backup.age_s(self.kernel.coordinator.wall_ms())
         return BackupAgeJson(timestamp(backup.time_ms), age_s, backup.pruning_blocked)
 
-    def _gossip(self) -> GossipJson:
+    def _gossip_json(self) -> GossipJson:
         view = self.view
         gossip = self.view.gossip
         return GossipJson(
@@ -182,19 +185,19 @@ class OperatorApi:
         )
 
     @app.route("/v1/repair", methods=["GET"])
-    @describe("Node", answers={200: RepairJson})
-    async def get_repair(self, request: Request) -> Answer:
+    @describe("Node", responses={200: RepairJson})
+    async def get_repair(self, request: Request) -> HttpResponse:
         """Get the time at which each partition was last in sync on all its owners."""
-        parts = (await self.check.processes.ask_all("repair")).values()
+        parts = (await self.self_check.processes.query_all("repair")).values()
         body = b'{"partitions":[%b]}' % b",".join(filter(None, parts))
-        return Answer(200, [(b"Content-Type", JSON)], body)
+        return HttpResponse(200, [(b"Content-Type", JSON)], body)
 
-    def _comparisons(self) -> Iterable[bytes]:
+    def _encode_repair_status(self) -> Iterable[bytes]:
         """Yield this process's entries for `/v1/repair` in pieces, because there may be many."""
         separator = b""
         for report in self.kernel.background.anti_entropy.iter_reports():
             owners = hosts_of(report["owners"])
-            last_equal = _time(report["last_equal"])
+            last_equal = _format_timestamp(report["last_equal"])
             partition_json = ComparedPartitionJson(
                 report["id"], owners, last_equal, report["differing"]
             )
@@ -202,8 +205,8 @@ class OperatorApi:
             separator = b","
 
     @app.route("/v1/ring/<bucket>/<rest:key>", methods=["GET"])
-    @describe("Cluster", needs="read", answers={200: PlacementJson})
-    async def locate_file(self, request: Request, bucket: str, key: str) -> Answer:
+    @describe("Cluster", needs="read", responses={200: PlacementJson})
+    async def locate_file(self, request: Request, bucket: str, key: str) -> HttpResponse:
         """Get the owners of a file, and the siblings that each node holds."""
         name = decode_bucket(bucket)
         file = decode_key(key)
@@ -213,11 +216,13 @@ class OperatorApi:
         actors: set[str] = set()
         for reply in replies.values():
             if not isinstance(reply, Exception):
-                record = _record_of([reply], is_latest)
+                record = _merge_replies([reply], is_latest)
                 actors.update(record.context)
                 for version in record.siblings():
-                    permissions_of(request).require_stored(name, file, version)
-        locations = await self.kernel.redundancy.locator.locate_key(*record_id, PATIENCE_S / 2)
+                    permissions_of(request).require_version_readable(name, file, version)
+        locations = await self.kernel.redundancy.locator.locate_key(
+            *record_id, INSPECT_TIMEOUT_S / 2
+        )
         actor_names = short_names(actors)
         hosts = group_by_host(self.view.members())
         replicas = [
@@ -238,14 +243,14 @@ class OperatorApi:
                 locations,
                 key=lambda location: (location.spare >= 0, location.spare - location.target),
             ).state
-        return json_answer(placement)
+        return json_response(placement)
 
 
-def _time(seconds: float | None) -> str | None:
+def _format_timestamp(seconds: float | None) -> str | None:
     return None if seconds is None else timestamp(int(seconds * 1000))
 
 
-def _record_of(replies: Sequence[InspectReply], is_latest: bool) -> Record:
+def _merge_replies(replies: Sequence[InspectReply], is_latest: bool) -> Record:
     """Merge the records in these replies, including hinted ones."""
     records = [record for reply in replies for record in (reply.owned, reply.held)]
     return reduce(partial(Record.merge_own, may_be_latest=is_latest), records)
@@ -271,13 +276,13 @@ def _host_replica_json(
         reply for reply in host_replies.values() if not isinstance(reply, Exception)
     ]:
         hinted_owners = hosts_of(owner for reply in good_replies for owner in reply.hint_for)
-        record = _record_of(good_replies, is_latest)
+        record = _merge_replies(good_replies, is_latest)
         replica_json.versions = _versions_json(record, actor_names)
         replica_json.context = {
             actor_names[actor]: counter for actor, counter in record.context.items()
         }
         replica_json.hint_for = [owner for owner in hinted_owners if owner != host]
-        replica_json.last_exchange = _time(good_replies[0].exchanged)
+        replica_json.last_exchange = _format_timestamp(good_replies[0].exchanged)
         return replica_json
     name, error = next(iter(host_replies.items()))
     reason = str(error) if isinstance(error, DynamoError) else "did not respond in time"

@@ -13,7 +13,7 @@ from dynamo.kernel.redundancy.rules.availability import RequestKind
 from dynamo.kernel.redundancy.rules.shards import FileState
 from dynamo.ops.cluster.member_json import MemberJson
 from dynamo.ops.cluster.ring_api import RingChangeJson
-from dynamo.rest.parameters import Moment
+from dynamo.rest.parameters import Timestamp
 
 
 class HealthJson(msgspec.Struct):
@@ -35,7 +35,7 @@ class HealthJson(msgspec.Struct):
 class MemberEventJson(msgspec.Struct):
     """A change of a member's state."""
 
-    at: Moment
+    at: Timestamp
     member: str
     event: str
     cause: str
@@ -58,7 +58,7 @@ class GossipJson(msgspec.Struct):
 class BackupAgeJson(msgspec.Struct):
     """The last complete run of `dynamo backup make`."""
 
-    time: Moment
+    time: Timestamp
     age_s: float
     pruning_blocked: bool
     """True if the backup left expired snapshots for an operator to prune."""
@@ -92,7 +92,7 @@ class ComparedPartitionJson(msgspec.Struct):
 
     id: int
     owners: list[str]
-    last_equal: Moment | None
+    last_equal: Timestamp | None
     """When the partition was last in sync on all its owners."""
 
     differing: int
@@ -110,7 +110,7 @@ class HeldVersionJson(msgspec.Struct):
 
     id: str
     clock: dict[str, int]
-    modified: Moment
+    modified: Timestamp
     size: int
     etag: str
 
@@ -129,7 +129,7 @@ class ReplicaJson(msgspec.Struct, kw_only=True):
     hint_for: list[str] = []
     """The owners for which the node holds the file as a hint."""
 
-    last_exchange: Moment | None = None
+    last_exchange: Timestamp | None = None
     """The node's last anti-entropy exchange for this partition."""
 
 
@@ -176,7 +176,7 @@ class BucketSizeJson(msgspec.Struct):
 class RoomSampleJson(msgspec.Struct):
     """The total file size at one point in time."""
 
-    at: Moment
+    at: Timestamp
     used: int
 
 

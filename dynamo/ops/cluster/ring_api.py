@@ -16,26 +16,33 @@ import msgspec
 from msgspec import UNSET, UnsetType
 from twisted.internet.defer import Deferred
 
-from dynamo.errors import BadRequest, NoSuchMember, Overloaded, Refused, TooFewVotes, rejecting
-from dynamo.http.errors import Answer, json_answer
+from dynamo.errors import (
+    BadRequest,
+    NoSuchMember,
+    OperationRefused,
+    Overloaded,
+    TooFewVotes,
+    marking_rejections,
+)
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, about, describe
+from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.client_disconnects import require_client
-from dynamo.kernel.hosts import by_host, host_of, hosts_of
+from dynamo.kernel.hosts import host_of, hosts_of, members_by_host
 from dynamo.kernel.interfaces import ClusterView, MemberStatus, RingChangeStatus
 from dynamo.kernel.membership.layout.ring_changes import Action, RingChanges
 from dynamo.kernel.redundancy.service import Redundancy
 from dynamo.kernel.ring.layout.change_plan import (
-    HERE,
+    LIVE_STATES,
+    ChangeKind,
     ChangePlan,
-    Held,
-    Kind,
-    Rates,
+    DataUsage,
+    ReceiveRates,
     RingChange,
+    describe_refusal,
+    estimate_change,
     members_after,
-    plan,
-    why_not,
 )
 from dynamo.kernel.ring.layout.data_requirements import Moving
 from dynamo.kernel.ring.layout.layout import Layout, Stage
@@ -43,13 +50,13 @@ from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.ops.erasure_coding_forecasts import CodeForecasts, Forecast, FragmentMoves
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import read_count, read_query
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.worker_threads import Executor
 from dynamo.text.phrases import format_names
 
-ASSUMED_RATES = Rates(2000, 32 * 1024 * 1024)
+ASSUMED_RATES = ReceiveRates(2000, 32 * 1024 * 1024)
 """The assumed keys and bytes per second per member, when no transfer can be measured."""
 
-CHANGES: tuple[Kind, ...] = ("join", "leave", "remove", "weight", "zone")
+CHANGES: tuple[ChangeKind, ...] = ("join", "leave", "remove", "weight", "zone")
 MOVES_LISTED = 1000
 """The default `limit` on the moves listed in a plan."""
 MOVES_LISTED_MAX = 2**20 * 16
@@ -58,19 +65,19 @@ NEWCOMER = RingMember("newcomer", zone="z1", weight=1.0)
 
 _DECIMAL = re.compile(r"[0-9]{1,9}(\.[0-9]{1,30})?")
 
-PARAMETERS: Named = {
-    "join": about(str, "The name of a node that would join.", min_length=1),
-    "leave": about(str, "The name of a node that would leave.", min_length=1),
-    "remove": about(
+PARAMETERS: ParameterTypes = {
+    "join": documented(str, "The name of a node that would join.", min_length=1),
+    "leave": documented(str, "The name of a node that would leave.", min_length=1),
+    "remove": documented(
         str, "The dead nodes that would be removed, separated by commas.", min_length=1
     ),
-    "weight": about(str, "`NAME:2` for a new weight. With `join`, only the number."),
-    "zone": about(str, "`NAME:z2` for a new zone. With `join`, only the zone."),
-    "limit": about(
+    "weight": documented(str, "`NAME:2` for a new weight. With `join`, only the number."),
+    "zone": documented(str, "`NAME:z2` for a new zone. With `join`, only the zone."),
+    "limit": documented(
         int, "The maximum number of moves to list. Defaults to 1000.", ge=1, le=MOVES_LISTED_MAX
     ),
 }
-_REFUSED = Refused(
+_REFUSED = OperationRefused(
     "change_under_way",
     ("Another ring change must finish first. Other reasons have their own codes."),
 )
@@ -204,13 +211,13 @@ class RingApi:
     """The routes `/v1/ring/plan`, `/v1/cluster/leave` and `/v1/cluster/remove`."""
 
     view: ClusterView
-    changing: RingChanges
+    ring_changes: RingChanges
     redundancy: Redundancy
 
-    underway: Callable[[], RingChangeStatus]
+    change_progress: Callable[[], RingChangeStatus]
     """Returns the progress of the current ring change."""
 
-    in_thread: Run
+    in_thread: Executor
     """Runs a long computation outside the reactor's thread."""
 
     copies: int
@@ -221,7 +228,7 @@ class RingApi:
 
     codes: CodeForecasts = attrs.field(factory=CodeForecasts)
 
-    _planning: bool = False
+    _is_planning: bool = False
 
     app = ApiRoutes()
 
@@ -229,10 +236,13 @@ class RingApi:
     @describe(
         "Cluster",
         query=PARAMETERS,
-        answers={200: _Plan},
-        errors=(NoSuchMember, Refused("already_member", "The node is in the ring already.")),
+        responses={200: _Plan},
+        errors=(
+            NoSuchMember,
+            OperationRefused("already_member", "The node is in the ring already."),
+        ),
     )
-    async def plan_change(self, request: Request) -> Answer:
+    async def plan_change(self, request: Request) -> HttpResponse:
         """Estimate how much data a ring change would move. Specify exactly one change."""
         params = read_query(request, PARAMETERS)
         change = read_change(params)
@@ -243,33 +253,35 @@ class RingApi:
         members = {m.name: m for m in self.view.members()}
         livenesses = {name: str(member.liveness) for name, member in members.items()}
         # A node that is already running has announced its processes.
-        process_count = len(by_host(members).get(change.name, ()))
+        process_count = len(members_by_host(members).get(change.name, ()))
         change = _split_names(
             msgspec.structs.replace(change, processes=max(process_count, 1)), layout
         )
-        next_members = members_after(change, layout, _joiner(change.name, members))
+        next_members = members_after(change, layout, _joining_member(change.name, members))
         # The node that is to join need not be running yet. The plan counts it as up.
         alive = {
-            m.name for m in next_members if m.name not in livenesses or livenesses[m.name] in HERE
+            m.name
+            for m in next_members
+            if m.name not in livenesses or livenesses[m.name] in LIVE_STATES
         }
-        alive |= {name for name, liveness in livenesses.items() if liveness in HERE}
+        alive |= {name for name, liveness in livenesses.items() if liveness in LIVE_STATES}
         restoring = {name for name, member in members.items() if member.refill is not None}
-        stored_data = _held(members.values(), forecast or Forecast())
+        stored_data = _replicated_data(members.values(), forecast or Forecast())
         ring = self.view.ring
-        rates = _rates(self.underway())
+        rates = _transfer_rates(self.change_progress())
         min_replicas = min(self.copy_counts(), default=None)
         refusal = self._find_refusal(change, layout, livenesses)
 
         def compute() -> _Plan:
-            change_plan = plan(
+            change_plan = estimate_change(
                 ring,
                 next_members,
                 alive=alive,
-                held=stored_data,
+                usage=stored_data,
                 rates=rates,
                 limit=limit,
                 restoring=restoring,
-                copies_least=min_replicas,
+                min_copies=min_replicas,
             )
             fragments = FragmentMoves()
             if forecast is not None:
@@ -281,15 +293,15 @@ class RingApi:
         if change.kind == "remove":
             plan_json.loss = await self._describe_loss(change.hosts) or None
         if change.kind == "remove" or change.kind == "leave":
-            votes = await self.changing.find_missing_votes(change.kind, change.hosts, True)
+            votes = await self.ring_changes.find_missing_votes(change.kind, change.hosts, True)
             plan_json.missing_votes = votes or UNSET
-        return json_answer(plan_json)
+        return json_response(plan_json)
 
     @app.route("/v1/cluster/leave", methods=["POST"])
     @describe(
-        "Cluster", body=_Leave, answers={202: _StartedChange}, errors=(NoSuchMember, _REFUSED)
+        "Cluster", body=_Leave, responses={202: _StartedChange}, errors=(NoSuchMember, _REFUSED)
     )
-    async def leave_cluster(self, request: Request) -> Answer:
+    async def leave_cluster(self, request: Request) -> HttpResponse:
         """Start or cancel the decommissioning of this node."""
         body = await read_json(request, _Leave)
         if body.cancel and body.force:
@@ -298,32 +310,32 @@ class RingApi:
         await self._require_votes("cancel" if body.cancel else "leave", [name], body.force)
         ring_changes = self._ring_control(request)
         if body.cancel:
-            return self._answer_started(
+            return self._respond_started(
                 await self._wait_for_start(ring_changes.cancel_leave()), f"{name} stays in the ring"
             )
-        return self._answer_started(
+        return self._respond_started(
             await self._wait_for_start(ring_changes.leave(force=body.force)),
             f"{name} serves until the other members have copied its data, and then leaves the ring",
         )
 
     @app.route("/v1/cluster/remove", methods=["POST"])
     @describe(
-        "Cluster", body=_Remove, answers={202: _StartedChange}, errors=(NoSuchMember, _REFUSED)
+        "Cluster", body=_Remove, responses={202: _StartedChange}, errors=(NoSuchMember, _REFUSED)
     )
-    async def remove_member(self, request: Request) -> Answer:
+    async def remove_member(self, request: Request) -> HttpResponse:
         """Start removing dead nodes from the ring."""
         body = await read_json(request, _Remove)
         hosts = body.list_hosts()
         names = format_names(hosts)
         its, it, leaves = ("its", "it", "leaves") if len(hosts) == 1 else ("their", "them", "leave")
         if not body.accept_loss and (loss := await self._describe_loss(hosts)):
-            raise Refused(
+            raise OperationRefused(
                 "last_copies",
                 f"{names} cannot hand over {its} data. {loss} Try to start {it} again first. "
                 f'Only if {its} disks are permanently lost, send {{"accept_loss": true}}.',
             )
         await self._require_votes("remove", hosts, body.force)
-        return self._answer_started(
+        return self._respond_started(
             await self._wait_for_start(
                 self._ring_control(request).remove(*hosts, force=body.force)
             ),
@@ -333,17 +345,17 @@ class RingApi:
     def _find_refusal(
         self, change: RingChange, layout: Layout, liveness: Mapping[str, str]
     ) -> str | None:
-        if change.kind == "remove" and self.changing.can_drop_old_ring(layout, change.hosts):
+        if change.kind == "remove" and self.ring_changes.can_drop_old_ring(layout, change.hosts):
             hosts = tuple(filter(layout.in_ring, change.hosts))
             if not hosts:
                 return None
             change = RingChange("remove", hosts[0], others=hosts[1:])
             layout = layout.without_old_ring()
-        return why_not(change, layout, liveness, self.copies, self.view.name)
+        return describe_refusal(change, layout, liveness, self.copies, self.view.name)
 
     async def _require_votes(self, action: Action, hosts: Sequence[str], force: bool) -> None:
-        with rejecting():
-            if advice := await self.changing.find_missing_votes(action, hosts, force):
+        with marking_rejections():
+            if advice := await self.ring_changes.find_missing_votes(action, hosts, force):
                 raise TooFewVotes(advice)
 
     async def _describe_loss(self, hosts: Sequence[str]) -> str:
@@ -369,43 +381,45 @@ class RingApi:
 
     def _ring_control(self, request: Request) -> RingChanges:
         # After a long process pause, the client may have timed out and no longer expect the change.
-        require_client(request.has_client_left)
-        return self.changing
+        require_client(request.check_client_left)
+        return self.ring_changes
 
     async def _wait_for_start(self, change: Awaitable[Layout]) -> Layout:
         """Wait until a ring change has started, and return the new layout.
 
-        If another change is in progress, raise `Refused` with its status and estimated end.
+        If another change is in progress, raise `OperationRefused` with its status and estimated end.
         """
         try:
             return await change
-        except Refused as error:
+        except OperationRefused as error:
             if error.code != "change_under_way":
                 raise
             await self.view.refresh()
-            current_change = change_json(self.view, self.changing, self.underway())
-            raise Refused(error.code, f"{error} {_until(current_change)}".rstrip()) from None
+            current_change = change_json(self.view, self.ring_changes, self.change_progress())
+            raise OperationRefused(
+                error.code, f"{error} {_describe_wait(current_change)}".rstrip()
+            ) from None
 
-    def _answer_started(self, layout: Layout, summary: str) -> Answer:
+    def _respond_started(self, layout: Layout, summary: str) -> HttpResponse:
         detail = f"{summary}. GET /v1/cluster shows the progress under `change`."
         node = host_of(self.view.name)
         started_change = _StartedChange("Success", node, layout.version, layout.stage, detail)
-        return json_answer(started_change, 202)
+        return json_response(started_change, 202)
 
     async def _compute_plan(self, work: Callable[[], _Plan]) -> _Plan:
         """Compute a plan in a thread. Raise `Overloaded` if another is being computed.
 
         The computation cannot be cancelled, so it holds the slot even if its client disconnects.
         """
-        if self._planning:
+        if self._is_planning:
             raise Overloaded("queue for ring plans")
-        self._planning = True
+        self._is_planning = True
         plan_ready: Deferred[_Plan] = Deferred()
-        self.in_thread(work).addBoth(self._planned, plan_ready)
+        self.in_thread(work).addBoth(self._finish_plan, plan_ready)
         return await plan_ready
 
-    def _planned(self, result: Any, plan_ready: Deferred[_Plan]) -> None:
-        self._planning = False
+    def _finish_plan(self, result: Any, plan_ready: Deferred[_Plan]) -> None:
+        self._is_planning = False
         plan_ready.callback(result)
 
 
@@ -418,7 +432,7 @@ def change_json(
         return None
     previous_members = layout.members if layout.stage == "coming" else layout.second_members
     next_hosts, previous_hosts = (
-        by_host(m.name for m in ring) for ring in (layout.next_members, previous_members)
+        members_by_host(m.name for m in ring) for ring in (layout.next_members, previous_members)
     )
     wait_reasons = ring_changes.layouts.waits_for()
     missing_hosts = hosts_of(ring_changes.layouts.missing_members())
@@ -448,7 +462,7 @@ def change_json(
     )
 
 
-def _until(change: RingChangeJson | None) -> str:
+def _describe_wait(change: RingChangeJson | None) -> str:
     """Describe what a ring change is waiting for, and its estimated end."""
     if change is None:
         return ""
@@ -477,7 +491,9 @@ def read_change(params: Mapping[str, str]) -> RingChange:
     ]
     if len(kinds) != 1:
         amount = "more than one change" if kinds else "no change"
-        raise _bad(f"There is {amount} to plan. Send exactly one of {', '.join(CHANGES)}.")
+        raise _bad_parameter(
+            f"There is {amount} to plan. Send exactly one of {', '.join(CHANGES)}."
+        )
     kind = kinds[0]
     name = params[kind]
     zone = params.get("zone")
@@ -485,50 +501,50 @@ def read_change(params: Mapping[str, str]) -> RingChange:
     if not is_join and kind in ("weight", "zone"):
         name, colon, value = name.rpartition(":")
         if not (colon and name and value):
-            raise _bad(f"{kind} must be the member's name, a colon, and its new {kind}.")
+            raise _bad_parameter(f"{kind} must be the member's name, a colon, and its new {kind}.")
         zone, weight = (value, None) if kind == "zone" else (None, value)
     if not name:
-        raise _bad(f"{kind} must be a member's name.")
+        raise _bad_parameter(f"{kind} must be a member's name.")
     if zone == "":
-        raise _bad("zone must not be empty.")
-    return RingChange(kind, name, zone, None if weight is None else _weight(weight))
+        raise _bad_parameter("zone must not be empty.")
+    return RingChange(kind, name, zone, None if weight is None else _parse_weight(weight))
 
 
 def _split_names(change: RingChange, layout: Layout) -> RingChange:
     """Split the list of hosts in a removal. A single name may contain commas."""
-    if change.kind != "remove" or layout.knows(change.name):
+    if change.kind != "remove" or layout.has_member(change.name):
         return change
     name, *others = dict.fromkeys(change.name.split(","))
     return RingChange("remove", name, others=tuple(others))
 
 
-def _weight(text: str) -> float:
+def _parse_weight(text: str) -> float:
     weight = float(text) if _DECIMAL.fullmatch(text) else 0.0
     if not weight:
-        raise _bad("weight must be a number above 0, such as 1.5.")
+        raise _bad_parameter("weight must be a number above 0, such as 1.5.")
     return weight
 
 
-def _joiner(name: str, members: Mapping[str, MemberStatus]) -> RingMember:
+def _joining_member(name: str, members: Mapping[str, MemberStatus]) -> RingMember:
     """Return a joining node with the zone and weight that it announced, or the default ones."""
     member = members.get(name)
     zone = member.zone if member is not None else NEWCOMER.zone
     return RingMember(name, zone, member.weight if member is not None else NEWCOMER.weight)
 
 
-def _held(members: Iterable[MemberStatus], forecast: Forecast) -> dict[str, Held]:
+def _replicated_data(members: Iterable[MemberStatus], forecast: Forecast) -> dict[str, DataUsage]:
     """Return the replicated data that each member reports, excluding erasure-coded files.
 
     Down members (stale numbers) and recovering members (incomplete data) are omitted.
     """
     return {
-        m.name: Held(m.objects, max(m.bytes - forecast.coded_bytes(m.name), 0))
+        m.name: DataUsage(m.objects, max(m.bytes - forecast.coded_bytes(m.name), 0))
         for m in members
-        if m.liveness in HERE and m.refill is None
+        if m.liveness in LIVE_STATES and m.refill is None
     }
 
 
-def _rates(progress: RingChangeStatus) -> Rates:
+def _transfer_rates(progress: RingChangeStatus) -> ReceiveRates:
     """Return the rate at which one member receives data.
 
     It is measured on transfers in progress. If there are none, it is `ASSUMED_RATES`.
@@ -538,11 +554,11 @@ def _rates(progress: RingChangeStatus) -> Rates:
         rate = rates_by_target.get(transfer.target, 0.0)
         rates_by_target[transfer.target] = rate + transfer.bytes_per_second
     mean_rate = sum(rates_by_target.values()) / len(rates_by_target) if rates_by_target else 0.0
-    return Rates(inf, mean_rate) if mean_rate > 0 else ASSUMED_RATES
+    return ReceiveRates(inf, mean_rate) if mean_rate > 0 else ASSUMED_RATES
 
 
 def _plan_json(
-    change_plan: ChangePlan, refusal: str | None, fragments: FragmentMoves, rates: Rates
+    change_plan: ChangePlan, refusal: str | None, fragments: FragmentMoves, rates: ReceiveRates
 ) -> _Plan:
     ratio = change_plan.ratio
     return _Plan(
@@ -566,5 +582,5 @@ def _plan_json(
     )
 
 
-def _bad(detail: str) -> BadRequest:
+def _bad_parameter(detail: str) -> BadRequest:
     return BadRequest("bad_parameter", detail)

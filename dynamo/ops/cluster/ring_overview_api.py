@@ -12,16 +12,22 @@ from typing import Any
 
 import msgspec
 
-from dynamo.http.errors import JSON, Answer
+from dynamo.http.errors import JSON, HttpResponse
 from dynamo.http.request import Request
-from dynamo.http.route_description import Returned, describe
+from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.shared_page import SharedPage
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.ring.ring import Ring
-from dynamo.rest.conditional_requests import is_known
-from dynamo.rest.parameters import NO_PARAMETERS, UNCHANGED, UNLESS_KNOWN, VERSION_TAG, read_query
+from dynamo.rest.conditional_requests import is_not_modified
+from dynamo.rest.parameters import (
+    ETAG_HEADER,
+    IF_NONE_MATCH_HEADER,
+    NO_PARAMETERS,
+    NOT_MODIFIED,
+    read_query,
+)
 
 ROWS_MAX = 1024
 
@@ -47,28 +53,28 @@ class RingOverviewApi:
 
     def __init__(self, view: ClusterView, clock: Any) -> None:
         self._view = view
-        self._page = SharedPage(clock, self._draw)
-        self._drawn = ("", b"")
+        self._page = SharedPage(clock, self._build_overview)
+        self._cached_response = ("", b"")
         """The ETag and body of the cached response."""
 
     @app.route("/v1/ring", methods=["GET"])
     @describe(
         "Cluster",
-        headers=UNLESS_KNOWN,
-        answers={200: Returned(_RingOverview, headers=VERSION_TAG), 304: UNCHANGED},
+        headers=IF_NONE_MATCH_HEADER,
+        responses={200: ResponseSpec(_RingOverview, headers=ETAG_HEADER), 304: NOT_MODIFIED},
     )
-    async def get_ring(self, request: Request) -> Answer:
+    async def get_ring(self, request: Request) -> HttpResponse:
         """Get the owners of each partition."""
         read_query(request, NO_PARAMETERS)
-        if self._drawn[0] != self._etag(*self._state()):
+        if self._cached_response[0] != self._etag(*self._ring_state()):
             await self._page.get()
-        etag, body = self._drawn
+        etag, body = self._cached_response
         headers = [(b"ETag", etag.encode()), (b"Cache-Control", b"no-cache")]
-        if is_known(request, etag):
-            return Answer(304, headers)
-        return Answer(200, [(b"Content-Type", JSON), *headers], body)
+        if is_not_modified(request, etag):
+            return HttpResponse(304, headers)
+        return HttpResponse(200, [(b"Content-Type", JSON), *headers], body)
 
-    def _state(self) -> tuple[Ring, Ring | None, frozenset[str]]:
+    def _ring_state(self) -> tuple[Ring, Ring | None, frozenset[str]]:
         """Return the current ring, the pending ring, and the down members (for large rings
         only)."""
         view = self._view
@@ -78,7 +84,7 @@ class RingOverviewApi:
             return ring, next_ring, frozenset()
         names = (member.name for member in ring.members)
         down_members = (
-            name for name in names if not (view.is_healthy(name) or view.is_doubtful(name))
+            name for name in names if not (view.is_healthy(name) or view.is_suspected(name))
         )
         return ring, next_ring, frozenset(down_members)
 
@@ -87,9 +93,9 @@ class RingOverviewApi:
         state = msgspec.msgpack.encode((ring.version, next_version, sorted(down_members)))
         return f'"{blake2b(state, digest_size=8).hexdigest()}"'
 
-    def _draw(self) -> Iterable[bytes]:
-        """Build the response incrementally, and cache it in `_drawn`."""
-        ring, next_ring, down_members = self._state()
+    def _build_overview(self) -> Iterable[bytes]:
+        """Build the response incrementally, and cache it in `_cached_response`."""
+        ring, next_ring, down_members = self._ring_state()
         partitions = []
         for partition in partitions_to_show(ring, next_ring, down_members):
             partitions.append(partition)
@@ -106,13 +112,20 @@ class RingOverviewApi:
             partitions=ring.partitions,
             copies=ring.copies,
             members=list(positions),
-            owners=_rows(ring, partitions, positions),
-            next_owners=None if next_ring is None else _rows(next_ring, partitions, positions),
+            owners=_owner_rows(ring, partitions, positions),
+            next_owners=None
+            if next_ring is None
+            else _owner_rows(next_ring, partitions, positions),
         )
-        self._drawn = self._etag(ring, next_ring, down_members), msgspec.json.encode(overview)
+        self._cached_response = (
+            self._etag(ring, next_ring, down_members),
+            msgspec.json.encode(overview),
+        )
 
 
-def _rows(ring: Ring, partitions: Sequence[int], positions: dict[str, int]) -> list[list[int]]:
+def _owner_rows(
+    ring: Ring, partitions: Sequence[int], positions: dict[str, int]
+) -> list[list[int]]:
     """Return the owners of each partition, as indexes into the response's member list."""
     return [[positions[host_of(name)] for name in ring.owners(p, ring.copies)] for p in partitions]
 

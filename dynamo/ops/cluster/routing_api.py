@@ -8,9 +8,9 @@ import attrs
 import msgspec
 
 from dynamo.errors import AccessDenied
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, about, describe
+from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.interfaces import ClusterView, MemberStatus
@@ -18,8 +18,10 @@ from dynamo.kernel.model.names import decode_bucket
 from dynamo.kernel.ring.ring import Ring
 from dynamo.rest.parameters import read_query
 
-PARAMETERS: Named = {
-    "known": about(str, "The `version` of an earlier response. If it is current, `owners` is null.")
+PARAMETERS: ParameterTypes = {
+    "known": documented(
+        str, "The `version` of an earlier response. If it is current, `owners` is null."
+    )
 }
 
 
@@ -55,8 +57,8 @@ class RoutingApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/ring", methods=["GET"])
-    @describe("Buckets", needs="see bucket", query=PARAMETERS, answers={200: _BucketRing})
-    async def get_bucket_ring(self, request: Request, bucket: str) -> Answer:
+    @describe("Buckets", needs="see bucket", query=PARAMETERS, responses={200: _BucketRing})
+    async def get_bucket_ring(self, request: Request, bucket: str) -> HttpResponse:
         """Get the owners of a bucket's partitions, for partition-aware clients.
 
         Any node serves any request, so an outdated response costs only an additional hop.
@@ -78,7 +80,7 @@ class RoutingApi:
             version=ring.version,
             owners=None if known_version == ring.version else self._list_owners(ring),
         )
-        return json_answer(bucket_ring, headers=[(b"Cache-Control", b"no-store")])
+        return json_response(bucket_ring, headers=[(b"Cache-Control", b"no-store")])
 
     def _is_serving(self, member: MemberStatus) -> bool:
         is_complete = member.role == "active" and member.refill is None

@@ -7,7 +7,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError, PeerFault
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.replica.fan_out import ask_members
+from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.wire.message import PeerRequest, Reply
 
 
@@ -23,7 +23,7 @@ def count_members(view: ClusterView) -> int:
     return max(len(view.ring.members), 1)
 
 
-async def ask_all_members(
+async def query_all_members(
     view: ClusterView,
     clock: IReactorTime,
     request: PeerRequest[Reply],
@@ -34,13 +34,15 @@ async def ask_all_members(
     live_members = [
         name for name, liveness in livenesses.items() if liveness in ("alive", "suspect")
     ]
-    replies, errors = await ask_members(view, clock, live_members, request, timeout_s)
+    replies, errors = await query_members(view, clock, live_members, request, timeout_s)
     missing = sorted({*view.layout.names(), *live_members} - replies.keys())
-    reasons = (_why(errors.get(name)) if name in live_members else "is down" for name in missing)
+    reasons = (
+        _failure_reason(errors.get(name)) if name in live_members else "is down" for name in missing
+    )
     return replies, list(map(SilentNode, missing, reasons))
 
 
-def _why(error: BaseException | None) -> str:
+def _failure_reason(error: BaseException | None) -> str:
     if isinstance(error, PeerFault):
         return error.detail
     return str(error).rstrip(".") if isinstance(error, DynamoError) else "did not respond in time"

@@ -15,7 +15,7 @@ from dynamo.kernel.events import NoticeReport
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.ops.cluster.host_status import host_statuses
-from dynamo.ops.events.deduplication import Repeats
+from dynamo.ops.events.deduplication import NoticeDeduplicator
 from dynamo.ops.events.event_log import EventLog
 from dynamo.ops.events.events_api import NoticeJson
 from dynamo.ops.events.ring_notices import RingNotices
@@ -31,28 +31,28 @@ class ClusterNotices:
         self._clock = clock
         self._last_received: dict[str, tuple[str, int]] = {}
         """The boot id and sequence number of the last report received from each member."""
-        self._repeats = Repeats()
-        self._ring_notices = RingNotices(view.identity.journal.tell, view.layout)
-        view.identity.journal.watchers.append(partial(self._add, view.name))
+        self._deduplicator = NoticeDeduplicator()
+        self._ring_notices = RingNotices(view.identity.journal.publish, view.layout)
+        view.identity.journal.watchers.append(partial(self._add_notice, view.name))
         view.watch_ring(self._follow_ring)
 
-    async def hear_all(self) -> None:
+    async def fetch_all(self) -> None:
         """Fetch the latest notices from all members."""
         await self._view.refresh()
-        self.hear(self._view.peers.infos())
+        self.receive(self._view.peers.infos())
 
-    def hear(self, infos: Iterable[NodeInfo]) -> None:
+    def receive(self, infos: Iterable[NodeInfo]) -> None:
         """Add the notices that peers have reported since the last call to the event log."""
         for info in infos:
             boot, number = self._last_received.get(info.name, ("", 0))
             for report in info.happened:
                 if boot != info.boot or report.number > number:
-                    self._add(info.name, report)
+                    self._add_notice(info.name, report)
             if info.happened:
                 self._last_received[info.name] = (info.boot, info.happened[-1].number)
 
-    def _add(self, reporter: str, report: NoticeReport) -> None:
-        if self._repeats.is_repeat(reporter, report):
+    def _add_notice(self, reporter: str, report: NoticeReport) -> None:
+        if self._deduplicator.check_duplicate(reporter, report):
             return
         notice_json = NoticeJson(
             timestamp(int(report.at * 1000)), report.node, report.kind, report.text

@@ -13,7 +13,7 @@ from typing import Any
 import attrs
 import msgspec
 
-from dynamo.kernel.hosts import by_host, host_of
+from dynamo.kernel.hosts import host_of, members_by_host
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.wire.node_info import NodeInfo
@@ -38,7 +38,7 @@ class ClusterWatch:
     log: EventLog
     view: Membership
     problems: KnownProblems
-    hear: Callable[[Iterable[NodeInfo]], None]
+    receive_notices: Callable[[Iterable[NodeInfo]], None]
     """Adds the events that members report about themselves to the log."""
 
     clock: Any
@@ -55,18 +55,18 @@ class ClusterWatch:
     _layout: tuple[Any, ...] = ()
     """The ring layout's ordering key at the last poll, used to detect layout changes."""
 
-    _to_ask: list[tuple[str, ...]] = attrs.field(factory=list)
+    _pending_hosts: list[tuple[str, ...]] = attrs.field(factory=list)
     """The processes of each host still to be queried in this round."""
 
-    _next_round: float = 0.0
+    _next_round_at: float = 0.0
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Log all changes since the last poll."""
         self._poll_ring()
         if self._publish_members():
             self.log.set_state("traffic", "", encode(traffic_json(self._hosts.values())))
         self.log.set_state("problems", "", encode(problems_json(self.problems)))
-        self._ask_next()
+        self._query_next_host()
 
     def _poll_ring(self) -> None:
         layout = self.view.layout
@@ -86,7 +86,7 @@ class ClusterWatch:
         changed_hosts = set()
         for name, member in updates.items():
             previous = self._members.get(name, member)
-            is_jitter = _is_alike(previous.round_trip, member.round_trip)
+            is_jitter = _is_within_jitter(previous.round_trip, member.round_trip)
             stable_status = attrs.evolve(
                 member, last_heard=None, round_trip=(previous if is_jitter else member).round_trip
             )
@@ -95,7 +95,7 @@ class ClusterWatch:
                 changed_hosts.add(host_of(name))
         if revision != self._revision:
             self._revision = revision
-            self.hear(view.peers.infos())
+            self.receive_notices(view.peers.infos())
             changed_hosts |= self._forget_unlisted()
         changed_members = (
             updates.get(name, m)
@@ -110,7 +110,7 @@ class ClusterWatch:
     def _forget_unlisted(self) -> set[str]:
         """Forget the members that are not listed any more, and return their hosts."""
         view = self.view
-        names = {view.name, *(peer.member.name for peer in view.peers.listed(view.layout))}
+        names = {view.name, *(peer.member.name for peer in view.peers.visible_peers(view.layout))}
         stale_names = self._members.keys() - names
         for name in stale_names:
             del self._members[name]
@@ -121,19 +121,19 @@ class ClusterWatch:
             self.log.remove_state("members", host)
         return set(map(host_of, stale_names))
 
-    def _ask_next(self) -> None:
+    def _query_next_host(self) -> None:
         """Request one host's statistics. The next poll publishes the response."""
         now = self.clock.seconds()
         peers = self.view.peers
-        if not self._to_ask and now >= self._next_round:
-            self._next_round = now + ROUND_S
+        if not self._pending_hosts and now >= self._next_round_at:
+            self._next_round_at = now + ROUND_S
             running_names = (name for name, peer in peers.by_name.items() if peer.is_running)
-            self._to_ask = list(by_host(running_names).values())
-        for name in self._to_ask.pop() if self._to_ask else ():
+            self._pending_hosts = list(members_by_host(running_names).values())
+        for name in self._pending_hosts.pop() if self._pending_hosts else ():
             peer = peers.by_name.get(name)
             if peer is not None and peer.is_running:
-                self.view.handshakes.begin(peer)
+                self.view.handshakes.ensure_handshake(peer)
 
 
-def _is_alike(old_s: float | None, new_s: float | None) -> bool:
+def _is_within_jitter(old_s: float | None, new_s: float | None) -> bool:
     return old_s is not None and new_s is not None and abs(old_s - new_s) < JITTER_S

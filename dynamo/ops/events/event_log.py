@@ -1,6 +1,6 @@
 """A bounded in-memory event log that clients can resume from.
 
-A *notice*, such as a member failure, is kept until there are `KEPT` newer ones. A *state* event
+A *notice*, such as a member failure, is kept until there are `NOTICES_MAX` newer ones. A *state* event
 replaces the previous state of the same subject. So the log stays small, and a slow or reconnecting
 client receives each current state once.
 """
@@ -11,7 +11,7 @@ from collections import deque
 
 import attrs
 
-KEPT = 1000
+NOTICES_MAX = 1000
 """The number of notices retained."""
 
 
@@ -26,44 +26,44 @@ class Event:
     data: bytes
     """Content of the event as JSON."""
 
-    at: float = 0.0
+    occurred_at: float = 0.0
     """Time of a notice, in seconds since the epoch."""
 
 
 class EventLog:
     """Recent events, numbered from 1."""
 
-    def __init__(self, kept: int = KEPT) -> None:
-        self.last = 0
-        self._first_whole = 0
+    def __init__(self, capacity: int = NOTICES_MAX) -> None:
+        self.last_number = 0
+        self._first_resumable = 0
         """The lowest sequence number from which a client can resume without gaps."""
-        self._kept = kept
+        self._capacity = capacity
         self._notices: deque[Event] = deque()
         self._states: dict[tuple[str, str], Event] = {}
         """The current state events by (kind, name), in sequence order."""
 
     def add_notice(self, kind: str, data: bytes, occurred_at: float = 0.0) -> None:
         """Append a notice, evicting the oldest if the log is full."""
-        self._notices.append(self._next(kind, data, occurred_at))
-        if len(self._notices) > self._kept:
-            self._first_whole = max(self._first_whole, self._notices.popleft().number)
+        self._notices.append(self._make_event(kind, data, occurred_at))
+        if len(self._notices) > self._capacity:
+            self._first_resumable = max(self._first_resumable, self._notices.popleft().number)
 
     def set_state(self, kind: str, name: str, data: bytes) -> None:
         """Record a subject's state, unless it is unchanged."""
         current = self._states.get((kind, name))
         if current is None or current.data != data:
             self._states.pop((kind, name), None)
-            self._states[kind, name] = self._next(kind, data)
+            self._states[kind, name] = self._make_event(kind, data)
 
     def remove_state(self, kind: str, name: str) -> None:
         """Remove a subject's state. This forces all clients to resynchronize."""
         if self._states.pop((kind, name), None) is not None:
-            self.last += 1
-            self._first_whole = self.last
+            self.last_number += 1
+            self._first_resumable = self.last_number
 
-    def after(self, number: int) -> list[Event] | None:
+    def events_after(self, number: int) -> list[Event] | None:
         """Return the events after `number`, or None if it is unknown or some were evicted."""
-        if not self._first_whole <= number <= self.last:
+        if not self._first_resumable <= number <= self.last_number:
             return None
         newer_events: list[Event] = []
         for events in (self._notices, self._states.values()):
@@ -71,7 +71,7 @@ class EventLog:
                 if event.number <= number:
                     break
                 newer_events.append(event)
-        return sorted(newer_events, key=_number)
+        return sorted(newer_events, key=_sequence_number)
 
     def states(self) -> list[Event]:
         """Return the current states in sequence order."""
@@ -79,13 +79,15 @@ class EventLog:
 
     def latest_notices(self, count: int) -> list[Event]:
         """Return the newest `count` notices by timestamp, since remote ones may arrive late."""
-        notices = sorted(self._notices, key=lambda event: (event.at, event.number), reverse=True)
+        notices = sorted(
+            self._notices, key=lambda event: (event.occurred_at, event.number), reverse=True
+        )
         return notices[:count]
 
-    def _next(self, kind: str, data: bytes, occurred_at: float = 0.0) -> Event:
-        self.last += 1
-        return Event(self.last, kind, data, occurred_at)
+    def _make_event(self, kind: str, data: bytes, occurred_at: float = 0.0) -> Event:
+        self.last_number += 1
+        return Event(self.last_number, kind, data, occurred_at)
 
 
-def _number(event: Event) -> int:
+def _sequence_number(event: Event) -> int:
     return event.number

@@ -21,20 +21,20 @@ from dynamo.ops.events.event_log import Event, EventLog
 from dynamo.runtime.repeater import Repeater
 
 STREAMS_MAX = 32
-BEAT_S = 0.5
+TICK_INTERVAL_S = 0.5
 """The minimum interval between ticks."""
 
-REST = 100
+PAUSE_FACTOR = 100
 """The pause after a tick, as a multiple of its duration. This caps polling at 1% of a CPU."""
 
-REST_MAX_S = 5.0
+PAUSE_MAX_S = 5.0
 COST_SAMPLES = 3
 """Number of recent poll durations whose minimum estimates the polling cost without preemption."""
 
 HEARTBEAT_S = 15.0
 """The idle time before a heartbeat, which detects dead clients and prevents proxy timeouts."""
 
-UNHEARD_S = 30.0
+ACK_TIMEOUT_S = 30.0
 """A client that acknowledges no data for this long is disconnected."""
 
 RETRY_MS = 2000
@@ -62,7 +62,7 @@ class TooManyStreams(Unavailable):
 @attrs.define(eq=False)
 class _Stream:
     request: Request
-    seen: int
+    last_sent: int
     """Number of the last event that was sent, -1 if there was none."""
 
     sent_at: float
@@ -83,14 +83,14 @@ class EventStreams:
         self, log: EventLog, poll: Callable[[], None], clock: Any, boot: str, greeting: Any
     ) -> None:
         self._log = log
-        self._look = poll
+        self._poll = poll
         self._clock = clock
         self._boot = boot.encode()
         self._greeting = msgspec.json.encode(greeting)
         self._streams: list[_Stream] = []
         self._ticks = Repeater(clock, self._tick)
-        self._rests_until = 0.0
-        self._took: deque[float] = deque(maxlen=COST_SAMPLES)
+        self._next_poll_at = 0.0
+        self._poll_durations: deque[float] = deque(maxlen=COST_SAMPLES)
         self._stopped = False
 
     async def serve(self, request: Request) -> None:
@@ -103,13 +103,17 @@ class EventStreams:
         if len(self._streams) >= STREAMS_MAX:
             raise TooManyStreams
         now = self._clock.seconds()
-        if now >= self._rests_until:
+        if now >= self._next_poll_at:
             self._poll_now()
-        request.begin_endless(200, HEADERS, UNHEARD_S)
+        request.begin_endless(200, HEADERS, ACK_TIMEOUT_S)
         hello = b"retry: %d\nevent: hello\ndata: %b\n\n" % (RETRY_MS, self._greeting)
         last_event_id = request.header(b"last-event-id")
-        events = self._missed(self._number(last_event_id)) if last_event_id else self._states()
-        last_sent = self._log.last if request.offer(hello + events) else -1
+        events = (
+            self._encode_missed(self._parse_event_id(last_event_id))
+            if last_event_id
+            else self._encode_states()
+        )
+        last_sent = self._log.last_number if request.try_send(hello + events) else -1
         stream = _Stream(request, last_sent, now, Deferred())
         self._streams.append(stream)
         if len(self._streams) == 1:
@@ -131,64 +135,67 @@ class EventStreams:
         return len(self._streams)
 
     def _until_next_tick_s(self) -> float:
-        return max(self._rests_until - float(self._clock.seconds()), 0.0)
+        return max(self._next_poll_at - float(self._clock.seconds()), 0.0)
 
     async def _tick(self) -> float | None:
         if self._streams:
             self._poll_now()
-            self._send()
+            self._send_pending()
         return self._until_next_tick_s() if self._streams else None
 
     def _poll_now(self) -> None:
         started_at = self._clock.seconds()
-        self._rests_until = started_at + BEAT_S
-        self._look()
+        self._next_poll_at = started_at + TICK_INTERVAL_S
+        self._poll()
         now = self._clock.seconds()
-        self._took.append(now - started_at)
-        self._rests_until = max(started_at + BEAT_S, now + min(REST * min(self._took), REST_MAX_S))
+        self._poll_durations.append(now - started_at)
+        self._next_poll_at = max(
+            started_at + TICK_INTERVAL_S,
+            now + min(PAUSE_FACTOR * min(self._poll_durations), PAUSE_MAX_S),
+        )
 
-    def _send(self) -> None:
+    def _send_pending(self) -> None:
         """Send pending events to each client whose send buffer has drained."""
         now = self._clock.seconds()
-        last_number = self._log.last
+        last_number = self._log.last_number
         backlogs: dict[int, bytes] = {}
         for stream in list(self._streams):
             if _has_ended(stream.request):
                 stream.ended.callback(None)
-            elif stream.seen < last_number:
-                if stream.seen not in backlogs:
-                    backlogs[stream.seen] = self._missed(stream.seen)
-                if stream.request.offer(backlogs[stream.seen]):
-                    stream.seen = last_number
+            elif stream.last_sent < last_number:
+                if stream.last_sent not in backlogs:
+                    backlogs[stream.last_sent] = self._encode_missed(stream.last_sent)
+                if stream.request.try_send(backlogs[stream.last_sent]):
+                    stream.last_sent = last_number
                     stream.sent_at = now
-            elif now - stream.sent_at >= HEARTBEAT_S and stream.request.offer(b":\n\n"):
+            elif now - stream.sent_at >= HEARTBEAT_S and stream.request.try_send(b":\n\n"):
                 stream.sent_at = now
 
-    def _number(self, last_event_id: str) -> int:
+    def _parse_event_id(self, last_event_id: str) -> int:
         """Return the sequence number in an event ID, or -1 if this process did not issue the ID."""
         boot, _, number = last_event_id.rpartition(".")
         is_own_id = boot.encode("latin-1") == self._boot and number.isascii() and number.isdecimal()
         return int(number) if is_own_id and len(number) < 20 else -1
 
-    def _missed(self, last_sent: int) -> bytes:
+    def _encode_missed(self, last_sent: int) -> bytes:
         """Encode the events after `last_sent`, or a full resync if some were evicted."""
-        events = self._log.after(last_sent)
+        events = self._log.events_after(last_sent)
         if events is None:
-            return b"event: reset\ndata: {}\n\n" + self._states()
-        return self._format(events)
+            return b"event: reset\ndata: {}\n\n" + self._encode_states()
+        return self._encode_events(events)
 
-    def _states(self) -> bytes:
-        return self._format(self._log.states())
+    def _encode_states(self) -> bytes:
+        return self._encode_events(self._log.states())
 
-    def _format(self, events: list[Event]) -> bytes:
+    def _encode_events(self, events: list[Event]) -> bytes:
         """Encode events for the wire.
 
         Notices come last, each with an id, so a client that reconnects mid-batch gets no duplicate
         notice and misses no state.
         """
-        blocks = list(_blocks(events))
+        blocks = list(_group_events(events))
         if blocks:
-            blocks[-1] = (blocks[-1][0], blocks[-1][1], self._log.last)
+            blocks[-1] = (blocks[-1][0], blocks[-1][1], self._log.last_number)
         return b"".join(
             (b"id: %b.%d\n" % (self._boot, number) if number else b"")
             + b"event: %b\ndata: %b\n\n" % (kind.encode(), data)
@@ -202,10 +209,10 @@ def _has_ended(request: Request) -> bool:
         request.access.confirm()
     except AccessDenied:
         return True
-    return request.has_client_left()
+    return request.check_client_left()
 
 
-def _blocks(events: Iterable[Event]) -> Iterator[tuple[str, bytes, int]]:
+def _group_events(events: Iterable[Event]) -> Iterator[tuple[str, bytes, int]]:
     """Yield the kind and the content of each event to send, and for a notice its number."""
     states_by_kind: dict[str, list[bytes]] = {}
     notices = []

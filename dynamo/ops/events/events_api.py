@@ -8,24 +8,26 @@ from typing import Any
 import attrs
 import msgspec
 
-from dynamo.http.errors import JSON, Answer
+from dynamo.http.errors import JSON, HttpResponse
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, Returned, about, describe
+from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.site import ApiRoutes
-from dynamo.ops.events.event_log import KEPT, EventLog
+from dynamo.ops.events.event_log import NOTICES_MAX, EventLog
 from dynamo.ops.events.event_streams import HEADERS, EventStreams
 from dynamo.ops.processes import HostProcesses
-from dynamo.rest.parameters import Moment, read_count, read_query
+from dynamo.rest.parameters import Timestamp, read_count, read_query
 
-PARAMETERS: Named = {
-    "past": about(int, "List this many past events instead of streaming.", ge=1, le=KEPT)
+PARAMETERS: ParameterTypes = {
+    "past": documented(
+        int, "List this many past events instead of streaming.", ge=1, le=NOTICES_MAX
+    )
 }
 
 
 class NoticeJson(msgspec.Struct):
     """An event concerning a node or its data."""
 
-    at: Moment
+    at: Timestamp
     node: str
     kind: str
     """A stable, machine-readable event type, such as `died`."""
@@ -37,12 +39,12 @@ class _Notices(msgspec.Struct):
     events: list[NoticeJson]
 
 
-_ANSWER = Returned(
+_RESPONSE = ResponseSpec(
     {JSON.decode(): _Notices, "text/event-stream": Any},
     "The stream. With `past`, the latest notices, the newest first.",
 )
-_LAST_ID: Named = {
-    "Last-Event-ID": about(
+_LAST_ID: ParameterTypes = {
+    "Last-Event-ID": documented(
         str, "Resume after this event. Works only with the process that sent it."
     )
 }
@@ -60,12 +62,12 @@ class EventsApi:
     processes: HostProcesses
 
     def __attrs_post_init__(self) -> None:
-        self.processes.topics["past"] = self._past
+        self.processes.topics["past"] = self._encode_past_events
 
     app = ApiRoutes()
 
     @app.route("/v1/events", methods=["GET"])
-    @describe("Cluster", query=PARAMETERS, headers=_LAST_ID, answers={200: _ANSWER})
+    @describe("Cluster", query=PARAMETERS, headers=_LAST_ID, responses={200: _RESPONSE})
     async def get_events(self, request: Request) -> Any:
         """Stream cluster events as server-sent events, until the client disconnects.
 
@@ -82,15 +84,15 @@ class EventsApi:
         """
         params = read_query(request, PARAMETERS)
         if "past" in params:
-            count = str(read_count("past", params["past"], KEPT))
+            count = str(read_count("past", params["past"], NOTICES_MAX))
             # The longest-running process has the most complete history.
-            body = await self.processes.ask_oldest_process("past", count)
-            return Answer(200, [(b"Content-Type", JSON)], body)
+            body = await self.processes.query_oldest("past", count)
+            return HttpResponse(200, [(b"Content-Type", JSON)], body)
         if request.method == b"HEAD":
-            return Answer(200, HEADERS)
+            return HttpResponse(200, HEADERS)
         return await self.streams.serve(request)
 
-    async def _past(self, count: str) -> bytes:
+    async def _encode_past_events(self, count: str) -> bytes:
         await self.refresh()
         notices = self.log.latest_notices(int(count))
         return b'{"events":[%b]}' % b",".join([event.data for event in notices])

@@ -7,8 +7,8 @@ from typing import Literal
 
 import attrs
 
-from dynamo.kernel.events import Notice, Tell
-from dynamo.kernel.hosts import by_host, host_of, hosts_of
+from dynamo.kernel.events import Notice, Notify
+from dynamo.kernel.hosts import host_of, hosts_of, members_by_host
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.text.phrases import format_names, format_size, format_time
@@ -23,24 +23,24 @@ SIZE_MIN = 1_000_000
 class RingNotices:
     """Emits a notice when a ring change starts or ends. `layout` is the layout at startup."""
 
-    def __init__(self, report: Tell, layout: Layout) -> None:
-        self._tell = report
+    def __init__(self, report: Notify, layout: Layout) -> None:
+        self._report = report
         self.layout = layout
         """The last layout passed to `follow`."""
 
-        self._settled = layout.members
+        self._settled_members = layout.members
         """The ring members as of the last completed ring change."""
 
-        self._began: float | None = None
+        self._started_at: float | None = None
         """The start time of the current change, or None."""
 
-        self._moved = 0
+        self._moved_replicas = 0
         """The number of partition replicas that the current change moves."""
 
-        self._size = 0.0
+        self._moved_bytes = 0.0
         """The bytes to move, or 0 if unknown when the change started."""
 
-        self._dead: frozenset[str] = frozenset()
+        self._dead_hosts: frozenset[str] = frozenset()
         """The nodes that were down when the current change started."""
 
     def follow(
@@ -59,35 +59,37 @@ class RingNotices:
         if layout == old_layout:
             return
         if layout.birth != old_layout.birth:
-            self._settled = layout.members
+            self._settled_members = layout.members
             if layout.version == 1:
-                self._tell(cluster_founded(hosts_of(layout.names())))
-        if layout.stage != "going" and layout.members != self._settled:
+                self._report(cluster_founded(hosts_of(layout.names())))
+        if layout.stage != "going" and layout.members != self._settled_members:
             # This also ends a change whose last steps this node has missed.
-            change = self._change(layout.members)
-            size = self._size or self._moved * replica_bytes
-            duration_s = None if self._began is None else now - self._began
-            self._tell(ring_changed(change, size, duration_s))
-            self._settled = layout.members
-            self._began = None
-            self._moved = 0
-            self._size = 0.0
+            change = self._diff_members(layout.members)
+            size = self._moved_bytes or self._moved_replicas * replica_bytes
+            duration_s = None if self._started_at is None else now - self._started_at
+            self._report(ring_changed(change, size, duration_s))
+            self._settled_members = layout.members
+            self._started_at = None
+            self._moved_replicas = 0
+            self._moved_bytes = 0.0
         if layout.stage == "coming":
-            self._began = now if self._began is None else self._began
-            self._moved = _moved_copies(*rings)
-            self._dead = frozenset(dead_hosts)
-            self._size = self._moved * replica_bytes
-            self._tell(ring_changing(self._change(layout.second_members), self._size))
-        elif layout.stage == "steady" and self._began is not None:
-            self._tell(ring_change_cancelled(host_of(layout.names()[0])))
-            self._began = None
-            self._moved = 0
-            self._size = 0.0
+            self._started_at = now if self._started_at is None else self._started_at
+            self._moved_replicas = _count_moved_replicas(*rings)
+            self._dead_hosts = frozenset(dead_hosts)
+            self._moved_bytes = self._moved_replicas * replica_bytes
+            self._report(
+                ring_changing(self._diff_members(layout.second_members), self._moved_bytes)
+            )
+        elif layout.stage == "steady" and self._started_at is not None:
+            self._report(ring_change_cancelled(host_of(layout.names()[0])))
+            self._started_at = None
+            self._moved_replicas = 0
+            self._moved_bytes = 0.0
 
-    def _change(self, members: Iterable[RingMember]) -> MembersChange:
+    def _diff_members(self, members: Iterable[RingMember]) -> MembersChange:
         """Compare the given members with the membership after the last completed ring change."""
-        old_hosts = _by_host(self._settled)
-        new_hosts = _by_host(members)
+        old_hosts = _group_by_host(self._settled_members)
+        new_hosts = _group_by_host(members)
         departed_hosts = sorted(old_hosts.keys() - new_hosts.keys())
         changed_hosts = sorted(
             n for n in new_hosts.keys() & old_hosts.keys() if new_hosts[n] != old_hosts[n]
@@ -98,8 +100,8 @@ class RingNotices:
         changed_hosts = [name for name in changed_hosts if name not in with_disks]
         return MembersChange(
             joined=tuple(sorted(new_hosts.keys() - old_hosts.keys())),
-            left=tuple(name for name in departed_hosts if name not in self._dead),
-            removed=tuple(name for name in departed_hosts if name in self._dead),
+            left=tuple(name for name in departed_hosts if name not in self._dead_hosts),
+            removed=tuple(name for name in departed_hosts if name in self._dead_hosts),
             resized=tuple(
                 name for name in changed_hosts if new_hosts[name][0] != old_hosts[name][0]
             ),
@@ -173,14 +175,14 @@ def cluster_founded(names: Sequence[str]) -> Notice:
 
 def ring_changing(change: MembersChange, size: float) -> Notice:
     """Return the notice for the start of a ring change that moves about `size` bytes."""
-    kind, node, message = _members_changed(change, 0)
+    kind, node, message = _describe_change(change, 0)
     size_note = f" About {format_size(size)} will move." if size >= SIZE_MIN else ""
     return Notice(kind, node, message + size_note)
 
 
 def ring_changed(change: MembersChange, size: float, duration_s: float | None) -> Notice:
     """Return the notice for a completed ring change. `duration_s` is its duration, if known."""
-    kind, node, message = _members_changed(change, 1)
+    kind, node, message = _describe_change(change, 1)
     duration_note = "" if duration_s is None else f" in {format_time(duration_s)}"
     if size >= SIZE_MIN:
         message += f" About {format_size(size)} moved{duration_note}."
@@ -191,7 +193,7 @@ def ring_change_cancelled(node: str) -> Notice:
     return Notice("cancelled", node, "The ring change was cancelled.")
 
 
-def _members_changed(change: MembersChange, phase: Literal[0, 1]) -> tuple[str, str, str]:
+def _describe_change(change: MembersChange, phase: Literal[0, 1]) -> tuple[str, str, str]:
     """Return the event type, the first affected node and the message for a ring change notice."""
     notices = []
     for names, templates in zip(attrs.astuple(change, recurse=False), _CHANGES, strict=True):
@@ -202,15 +204,15 @@ def _members_changed(change: MembersChange, phase: Literal[0, 1]) -> tuple[str, 
     return notices[0][0], notices[0][1], " ".join(message for _, _, message in notices)
 
 
-def _by_host(members: Iterable[RingMember]) -> dict[str, list[RingMember]]:
+def _group_by_host(members: Iterable[RingMember]) -> dict[str, list[RingMember]]:
     members_by_name = {member.name: member for member in members}
     return {
         host: [members_by_name[name] for name in names]
-        for host, names in by_host(members_by_name).items()
+        for host, names in members_by_host(members_by_name).items()
     }
 
 
-def _moved_copies(old_ring: Ring, new_ring: Ring | None) -> int:
+def _count_moved_replicas(old_ring: Ring, new_ring: Ring | None) -> int:
     """Return a lower bound on the partition replicas that change owner."""
     if new_ring is None:
         return 0

@@ -7,22 +7,24 @@ from typing import Protocol
 import attrs
 import msgspec
 
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, about, describe
+from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.ops.problems.rules.snapshot import (
     FailureTolerance,
-    Found,
     Partitions,
     Problem,
     Remedy,
     Severity,
+    TimedProblem,
 )
-from dynamo.rest.parameters import Moment
+from dynamo.rest.parameters import Timestamp
 from dynamo.text.timestamps import timestamp
 
-PARAMETERS: Named = {"scope": about(str, "`node` skips the cluster-wide redundancy check.")}
+PARAMETERS: ParameterTypes = {
+    "scope": documented(str, "`node` skips the cluster-wide redundancy check.")
+}
 
 
 class _Problem(msgspec.Struct):
@@ -30,7 +32,7 @@ class _Problem(msgspec.Struct):
     """A stable, machine-readable problem code."""
 
     severity: Severity
-    since: Moment
+    since: Timestamp
     about: str
     """The node, task, zone or target that has the problem."""
 
@@ -55,7 +57,7 @@ class KnownProblems(Protocol):
     async def refresh(self, *, is_local: bool = False) -> None:
         """Collect the other processes' problems and, unless `is_local`, survey redundancy."""
 
-    def latest(self) -> list[Found]:
+    def latest(self) -> list[TimedProblem]:
         """Return the problems without waiting, the worst first."""
 
     def partitions(self) -> Partitions:
@@ -74,11 +76,11 @@ class ProblemsApi:
     app = ApiRoutes()
 
     @app.route("/v1/problems", methods=["GET"])
-    @describe("Cluster", query=PARAMETERS, answers={200: ProblemsJson})
-    async def list_problems(self, request: Request) -> Answer:
+    @describe("Cluster", query=PARAMETERS, responses={200: ProblemsJson})
+    async def list_problems(self, request: Request) -> HttpResponse:
         """List the current problems, with their impact and remedies."""
         await self.problems.refresh(is_local=b"scope=node" in request.head.query.split(b"&"))
-        return json_answer(problems_json(self.problems))
+        return json_response(problems_json(self.problems))
 
 
 def problems_json(source: KnownProblems) -> ProblemsJson:

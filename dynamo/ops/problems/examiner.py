@@ -14,14 +14,14 @@ from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.gossip.swim.member import Liveness
-from dynamo.kernel.hosts import by_host, host_of, member_name
+from dynamo.kernel.hosts import host_of, member_name, members_by_host
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.peer_table import PeerState
 from dynamo.kernel.redundancy.reachability import assess_reachability
 from dynamo.kernel.redundancy.rules.availability import Availability
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
-from dynamo.kernel.storage.disk.health import HANGS_S
+from dynamo.kernel.storage.disk.health import HANG_TIMEOUT_S
 from dynamo.log import write_error
 from dynamo.ops.capacity.rules import DAY_S, seconds_until_full
 from dynamo.ops.capacity.store import UsageStore, usable_bytes
@@ -30,16 +30,16 @@ from dynamo.ops.problems.rules.cluster_rules import serving_problems
 from dynamo.ops.problems.rules.snapshot import (
     CertificateUse,
     DiskState,
-    Neighbour,
     Partitions,
+    PeerSnapshot,
     Snapshot,
 )
 from dynamo.ops.speed.watch import SpeedWatch
 
-LOOK_S = 5.0
+CHECK_INTERVAL_S = 5.0
 """The self-check interval."""
 
-WAITS_S = 60.0
+BLOCKED_S = 60.0
 """How long a ring change or tombstone collection must be blocked before it is reported."""
 
 UNREACHED_S = 2.5
@@ -49,10 +49,10 @@ UDP_BLOCKED_S = 10.0
 """How long a member must be reachable over TCP only before that is a problem."""
 
 
-class Examiner:
+class HealthExaminer:
     """Takes snapshots of a node's state, and tracks how long each condition has lasted.
 
-    `certificate` is the client-facing TLS certificate. `asks_for_keys` is True if clients need an
+    `certificate` is the client-facing TLS certificate. `requires_keys` is True if clients need an
     access key.
     """
 
@@ -63,12 +63,12 @@ class Examiner:
         usage_store: UsageStore,
         certificate: FileCertificate | IssuedCertificate | None,
         *,
-        asks_for_keys: bool,
+        requires_keys: bool,
     ) -> None:
         self._kernel = kernel
         self._config = config
-        self._room = usage_store
-        self._asks_for_keys = asks_for_keys
+        self._usage_store = usage_store
+        self._requires_keys = requires_keys
         self.speed = SpeedWatch(kernel)
         self.certificates: dict[CertificateUse, FileCertificate | IssuedCertificate] = {}
         """The certificates that can expire. Derived member certificates never do."""
@@ -85,10 +85,10 @@ class Examiner:
         self._defaults = kernel.coordinator.buckets.defaults
         self._down_since: dict[str, float] = {}
         """The time at which each down member went down."""
-        self._waits: dict[str, float] = {}
+        self._condition_since: dict[str, float] = {}
         """The start time of each ongoing condition, such as a blocked ring change."""
         self._change_work_done = 0
-        self._asked_disk: float | None = None
+        self._disk_check_started_at: float | None = None
         """The start time of the disk check in progress, or None."""
 
     def snapshot(self, availability: Availability) -> Snapshot:
@@ -99,7 +99,7 @@ class Examiner:
         listen = config.listen
         exposed_address = "" if listen.cluster.is_loopback else str(listen.cluster)
         scrub = self._background.scrub.schedule
-        tombstones_wait = self._lasting("tombstones", tombstone_collector.waits_for)
+        tombstones_wait = self._debounce("tombstones", tombstone_collector.wait_reason)
         copy_counts = self._view.copy_counts()
         next_members = () if self._view.layout.stage == "steady" else self._view.layout.next_members
         return attrs.evolve(
@@ -108,22 +108,22 @@ class Examiner:
             partitions=self._count_partitions(availability),
             serves_s3=listen.s3 is not None,
             process=config.node.process + 1 if config.node.processes > 1 else 0,
-            unused_processes=self._view.why_fewer_processes(),
-            disks=self._disks(),
+            unused_processes=self._view.process_shortfall_reason(),
+            disks=self._listed_disks(),
             rebuilt=frozenset(self._view.layout.list_rebuilt()),
             process_capacities=self._process_capacities(),
             api=str(self._config.advertise.api),
             has_tls="clients" in self.certificates,
-            neighbours=tuple(self._neighbours()),
+            peers=tuple(self._snapshot_peers()),
             disk=self.disk_state(),
             speed=self.speed.report,
             paused=runner.paused,
-            change_waits=tuple(self._change_waits()),
+            change_waits=tuple(self._check_ring_change()),
             change_needs=tuple(self._view.layouts.missing_members()),
-            next_hosts=tuple(by_host(member.name for member in next_members)),
+            next_hosts=tuple(members_by_host(member.name for member in next_members)),
             is_recovering=not self._view.identity.node_state.has_all_data,
             address=str(config.advertise.cluster),
-            unreached_by=tuple(self._view.own.complainers(UNREACHED_S)),
+            unreached_by=tuple(self._view.local_health.complainers(UNREACHED_S)),
             copies_least=min(copy_counts, default=0),
             copies_most=max(copy_counts, default=0),
             tombstones=tombstone_collector.pending() if tombstones_wait else 0,
@@ -131,11 +131,11 @@ class Examiner:
             late_scrub_age_s=scrub.age() if scrub.is_late() else 0.0,
             log_fault=write_error(),
             flooded_at=str(listen.cluster) if self._view.gossip.is_flooded else "",
-            releases=self._releases(),
-            crowded=self._crowded(),
+            releases=self._check_mixed_releases(),
+            crowded=self._crowded_files(),
             open_at="" if config.cluster.secrets else exposed_address,
             # If the operator wrote `access: open`, the log and /v1/cluster warn of it.
-            open_to_clients=config.is_exposed and config.access is None and not self._asks_for_keys,
+            open_to_clients=config.is_exposed and config.access is None and not self._requires_keys,
             certificates_end_s={
                 use: certificate.expires - self._wall_clock()
                 for use, certificate in self.certificates.items()
@@ -151,40 +151,44 @@ class Examiner:
 
     def check_disk(self) -> None:
         """Start a disk check, unless one is still running."""
-        if self._asked_disk is None:
-            self._asked_disk = self._clock.seconds()
-            self._disk.check().addCallback(self._disk_answered)
+        if self._disk_check_started_at is None:
+            self._disk_check_started_at = self._clock.seconds()
+            self._disk.check().addCallback(self._finish_disk_check)
 
-    def _disk_answered(self, _: None) -> None:
-        self._asked_disk = None
+    def _finish_disk_check(self, _: None) -> None:
+        self._disk_check_started_at = None
 
     def disk_state(self) -> DiskState:
         health = self._disk.health
         corruption_repair = self._background.corruption_repair
-        waited_s = 0.0 if self._asked_disk is None else self._clock.seconds() - self._asked_disk
+        waited_s = (
+            0.0
+            if self._disk_check_started_at is None
+            else self._clock.seconds() - self._disk_check_started_at
+        )
         space = health.space
-        growth = self._room.pace
+        growth = self._usage_store.growth_rate
         node = self._config.node
         free_bytes = usable_bytes(space) if space else 0
-        is_listed = bool(self._kernel.env.disks.listed)
+        is_listed = bool(self._kernel.env.disks.entries)
         return DiskState(
-            where=str(node.data_dir),
+            path=str(node.data_dir),
             is_listed=is_listed,
-            faults=health.failing,
-            silent_s=waited_s if waited_s >= HANGS_S else 0.0,
-            full=health.full,
+            faults=health.recent_errors,
+            silent_s=waited_s if waited_s >= HANG_TIMEOUT_S else 0.0,
+            full=health.is_full,
             reserve=RESERVE_BYTES,
             full_in_s=seconds_until_full(free_bytes, growth.bytes_per_day) if growth else None,
-            growth_history_s=growth.known_s if growth else 0.0,
+            growth_history_s=growth.period_s if growth else 0.0,
             size=max(space.size - RESERVE_BYTES, 0) if space else 0,
             free=free_bytes,
             inodes=space.inodes if space else 0,
             inodes_free=space.inodes_free if space else 0,
             stored=self._records.totals()[1] * (1 if is_listed else node.processes) if space else 0,
-            restored=health.restored,
+            restored=health.recent_restores,
             damaged=corruption_repair.progress()[1],
-            set_aside=health.set_aside,
-            limit=health.limit,
+            set_aside=health.quarantined,
+            limit=health.limit_reason,
         )
 
     def has_full_peer(self) -> bool:
@@ -192,31 +196,31 @@ class Examiner:
         spaces = filter(None, (info.disk for info in self._view.peers.infos()))
         return any(usable_bytes(space) < CHUNK_BYTES for space in spaces)
 
-    def _disks(self) -> dict[str, HostDisk]:
+    def _listed_disks(self) -> dict[str, HostDisk]:
         peers = self._view.peers.by_name.items()
         hosts = {name: peer.info.disks for name, peer in peers if peer.is_running and peer.info}
-        hosts[host_of(self._view.name)] = self._kernel.env.disks.listed
+        hosts[host_of(self._view.name)] = self._kernel.env.disks.entries
         return {member_name(host, d.index): d for host, disks in hosts.items() for d in disks}
 
     def _process_capacities(self) -> tuple[int, ...]:
         view = self._view
         spaces = [self._disk.health.space]
-        names = () if self._kernel.env.disks.listed else view.layout.members_of(view.name)
+        names = () if self._kernel.env.disks.entries else view.layout.members_of(view.name)
         peers = filter(None, map(view.peers.by_name.get, names))
         spaces += [peer.info.disk for peer in peers if peer.info is not None]
         sharers = Counter(space.id for space in spaces if space is not None)
         return tuple(space.size // sharers[space.id] for space in spaces if space is not None)
 
-    def _neighbours(self) -> Iterable[Neighbour]:
+    def _snapshot_peers(self) -> Iterable[PeerSnapshot]:
         now = self._clock.seconds()
         wall_time = self._wall_clock()
         layout = self._view.layout
         hints_by_holder = {hello.name: hello.hints for hello in self._view.peers.infos()}
         hints_by_holder[self._view.name] = self._records.hints.counts
         udp_blocked = self._view.members_without_udp()
-        deaths = self._view.notices.died
+        deaths = self._view.notices.died_at
         for name, peer in sorted(self._view.peers.by_name.items()):
-            if peer.is_running or not layout.knows(name):
+            if peer.is_running or not layout.has_member(name):
                 self._down_since.pop(name, None)
                 downtime_s = 0.0
             else:
@@ -228,19 +232,19 @@ class Examiner:
                 else []
             )
             refill = peer.info.refill if peer.info is not None and peer.is_running else None
-            yield Neighbour(
+            yield PeerSnapshot(
                 name=name,
-                liveness=str(peer.member.liveness.word),
-                away_s=downtime_s,
-                kept=sum(hints_by_holder[holder][name] for holder in hint_holders),
-                keepers=tuple(sorted(hint_holders)),
-                mismatch=self._mismatch(peer) if peer.is_running else "",
-                clock_ahead_s=peer.clock_ahead(wall_time, now) if peer.is_running else 0.0,
+                liveness=str(peer.member.liveness.label),
+                downtime_s=downtime_s,
+                hint_count=sum(hints_by_holder[holder][name] for holder in hint_holders),
+                hint_holders=tuple(sorted(hint_holders)),
+                mismatch=self._describe_mismatch(peer) if peer.is_running else "",
+                clock_ahead_s=peer.clock_offset(wall_time, now) if peer.is_running else 0.0,
                 refilling=refill.partitions_left if refill is not None else 0,
                 zone=peer.member.zone,
-                died_s=now - deaths[name] if name in deaths and layout.knows(name) else None,
-                undelivered=self._undelivered(name, peer, now),
-                udp_blocked=self._is_udp_blocked(peer, udp_blocked),
+                died_s=now - deaths[name] if name in deaths and layout.has_member(name) else None,
+                undelivered=self._check_overdue_hints(name, peer, now),
+                udp_blocked=self._check_udp_blocked(peer, udp_blocked),
                 address=peer.member.address,
                 tcp_blocked=self._is_tcp_blocked(peer),
                 is_of_other_family=self._view.gossip.resolver.is_of_other_family(
@@ -249,54 +253,56 @@ class Examiner:
                 is_removed=name in layout.removed,
                 speed=self.speed.report_of(peer),
                 round_trip_s=self.speed.round_trip_s(peer),
-                takes_connections=self.speed.takes_connections(peer),
+                accepts_connections=self.speed.accepts_connections(peer),
             )
 
     def _is_tcp_blocked(self, peer: PeerState) -> bool:
         """Return True if a member's TCP port is unresponsive although its gossip arrives."""
         if peer.member.liveness is not Liveness.ALIVE or peer.failing_since is None:
             return False
-        return self._view.gossip.heard.get(peer.member.name, 0.0) > peer.failing_since
+        return self._view.gossip.last_contact.get(peer.member.name, 0.0) > peer.failing_since
 
-    def _is_udp_blocked(self, peer: PeerState, udp_blocked: Container[str]) -> bool:
+    def _check_udp_blocked(self, peer: PeerState, udp_blocked: Container[str]) -> bool:
         """Return True if a member stays reachable over TCP only, without a UDP flood."""
         name = peer.member.name
         is_flooded = self._view.gossip.is_flooded or (peer.info is not None and peer.info.flooded)
         reason = name if name in udp_blocked and not is_flooded else ""
-        return self._lasting(f"UDP to {name}", reason, UDP_BLOCKED_S) != ""
+        return self._debounce(f"UDP to {name}", reason, UDP_BLOCKED_S) != ""
 
-    def _undelivered(self, name: str, peer: PeerState, now: float) -> int:
+    def _check_overdue_hints(self, name: str, peer: PeerState, now: float) -> int:
         """Return the number of overdue hints for a member that is up."""
         handoff = self._background.hinted_handoff
         condition = f"hints for {name}"
         count = self._records.hints.counts.get(name, 0)
         if not count or not peer.is_running:
-            self._waits.pop(condition, None)
+            self._condition_since.pop(condition, None)
             return 0
-        since = max(self._waits.setdefault(condition, now), handoff.delivered_at.get(name, 0.0))
-        return count if now - since >= WAITS_S else handoff.undeliverable().get(name, 0)
+        since = max(
+            self._condition_since.setdefault(condition, now), handoff.delivered_at.get(name, 0.0)
+        )
+        return count if now - since >= BLOCKED_S else handoff.undeliverable().get(name, 0)
 
-    def _releases(self) -> dict[str, tuple[str, ...]]:
+    def _check_mixed_releases(self) -> dict[str, tuple[str, ...]]:
         """Return the nodes by release, if the cluster has run mixed releases for over a day."""
         names_by_release: dict[str, list[str]] = {__version__: [self._view.name]}
         for peer in self._view.peers.by_name.values():
             if peer.is_running and peer.info is not None:
                 names_by_release.setdefault(peer.info.version, []).append(peer.member.name)
-        mixed = self._lasting("releases", "mixed" if len(names_by_release) > 1 else "", DAY_S)
+        mixed = self._debounce("releases", "mixed" if len(names_by_release) > 1 else "", DAY_S)
         return (
             {release: tuple(names) for release, names in names_by_release.items()} if mixed else {}
         )
 
-    def _crowded(self) -> dict[str, int]:
+    def _crowded_files(self) -> dict[str, int]:
         """Return the sibling count of each file that has many siblings."""
         buckets = self._kernel.storage.buckets.live
         return {
             f"{buckets[bucket_id].name}/{key.decode()}": count
-            for (bucket_id, key), count in self._records.crowded.items()
+            for (bucket_id, key), count in self._records.sibling_counts.items()
             if bucket_id in buckets
         }
 
-    def _mismatch(self, peer: PeerState) -> str:
+    def _describe_mismatch(self, peer: PeerState) -> str:
         copies = peer.info.copies if peer.info else 0
         local_copies = self._config.replication.n
         if peer.problem or copies in (0, local_copies):
@@ -306,9 +312,9 @@ class Examiner:
             "where replicas are stored"
         )
 
-    def _change_waits(self) -> Iterable[str]:
+    def _check_ring_change(self) -> Iterable[str]:
         if self._view.layout.stage == "steady":
-            self._waits.pop("change", None)
+            self._condition_since.pop("change", None)
             return ()
         layouts = self._view.layouts
         is_blocked = bool(layouts.missing_members())
@@ -316,41 +322,47 @@ class Examiner:
         is_down = not all(map(self._view.is_healthy, layouts.missing_members()))
         progress = change_progress(self._kernel)
         if progress.work_done != self._change_work_done and not is_blocked:
-            self._waits.pop("change", None)
+            self._condition_since.pop("change", None)
         self._change_work_done = progress.work_done
         reason = " ".join(
             dict.fromkeys(wait_reasons if is_down else (*wait_reasons, *progress.waits_for))
         )
-        return filter(None, (self._lasting("change", reason, LOOK_S if is_blocked else WAITS_S),))
+        return filter(
+            None, (self._debounce("change", reason, CHECK_INTERVAL_S if is_blocked else BLOCKED_S),)
+        )
 
-    def _lasting(self, condition: str, reason: str, threshold_s: float = WAITS_S) -> str:
+    def _debounce(self, condition: str, reason: str, threshold_s: float = BLOCKED_S) -> str:
         """Return `reason` once its condition has persisted for `threshold_s`, otherwise ""."""
         if not reason:
-            self._waits.pop(condition, None)
+            self._condition_since.pop(condition, None)
             return ""
         now = self._clock.seconds()
-        return reason if now - self._waits.setdefault(condition, now) >= threshold_s else ""
+        return (
+            reason if now - self._condition_since.setdefault(condition, now) >= threshold_s else ""
+        )
 
 
 def snapshot_members(view: Membership, defaults: Defaults) -> Snapshot:
     """Return a membership-only snapshot for the readiness check, using the default quorum."""
     host_name = host_of(view.name)
     if not view.joined:
-        reason = view.why_not_joined()
+        reason = view.not_joined_reason()
         if view.admission.is_displaced:
             return Snapshot(
-                name=host_name, joined=False, why_not_joined=reason, directory_fault="replaced"
+                name=host_name, joined=False, not_joined_reason=reason, directory_fault="replaced"
             )
         if view.admission.is_outdated:
             return Snapshot(
-                name=host_name, joined=False, why_not_joined=reason, directory_fault="outdated"
+                name=host_name, joined=False, not_joined_reason=reason, directory_fault="outdated"
             )
         has_mismatch = any(peer.problem for peer in view.peers.by_name.values())
         if view.tcp_fallback.refusal:
             reason = f"{reason} {view.tcp_fallback.refusal}"
             has_mismatch = True
-        return Snapshot(name=host_name, joined=False, why_not_joined=reason, mismatch=has_mismatch)
-    hosts = by_host(member.name for member in view.ring.members)
+        return Snapshot(
+            name=host_name, joined=False, not_joined_reason=reason, mismatch=has_mismatch
+        )
+    hosts = members_by_host(member.name for member in view.ring.members)
     reach = assess_reachability(view, defaults)
     down_hosts = tuple(host for host, names in hosts.items() if reach.down.issuperset(names))
     return Snapshot(
@@ -367,7 +379,7 @@ def snapshot_members(view: Membership, defaults: Defaults) -> Snapshot:
     )
 
 
-def why_not_ready(view: Membership, defaults: Defaults) -> str:
+def not_ready_reason(view: Membership, defaults: Defaults) -> str:
     """Return a sentence that says why this node cannot reach its default quorum, or ""."""
     problems = serving_problems(snapshot_members(view, defaults))
     return next((problem.says for problem in problems if problem.stops), "")

@@ -25,9 +25,11 @@ class IdentityProblems:
         view = self._view
         for name, peer in sorted(view.peers.by_name.items()):
             if peer.is_outdated:
-                yield directory_problem("outdated", host_of(name), peer.outdated, stops=False)
+                yield directory_problem(
+                    "outdated", host_of(name), peer.outdated_reason, stops=False
+                )
         now = view.identity.clock.seconds()
-        for address, (name, contacted_at) in sorted(view.strangers.items()):
+        for address, (name, contacted_at) in sorted(view.foreign_nodes.items()):
             if now - contacted_at < CONTACT_S:
                 yield _describe_contact(name, address)
 

@@ -33,7 +33,7 @@ LOGGED_ONLY = frozenset(
 """Problems that are only logged, because they are harmless or covered by another notice."""
 
 
-def problem_began(problem: Problem, local_name: str) -> Notice:
+def problem_started(problem: Problem, local_name: str) -> Notice:
     """Return the notice for a new problem detected by this node."""
     level: Literal["info", "warn", "error"] = "info"
     if problem.severity != "note":

@@ -20,8 +20,8 @@ from dynamo.kernel.metrics import Gauge
 from dynamo.log import make_logger
 from dynamo.ops.background_api import adopt_pauses
 from dynamo.ops.capacity.watch import CapacityWatch
-from dynamo.ops.problems.examiner import LOOK_S, Examiner, snapshot_members
-from dynamo.ops.problems.notices import problem_began, problem_ended
+from dynamo.ops.problems.examiner import CHECK_INTERVAL_S, HealthExaminer, snapshot_members
+from dynamo.ops.problems.notices import problem_ended, problem_started
 from dynamo.ops.problems.rules.cluster_rules import find_problems, serving_problems
 from dynamo.ops.problems.rules.disk_rules import disk_problems
 from dynamo.ops.problems.rules.snapshot import (
@@ -50,8 +50,8 @@ class ProblemSource(Protocol):
 @attrs.define(eq=False)
 class SelfCheck:
     kernel: Kernel
-    examiner: Examiner
-    room: CapacityWatch
+    examiner: HealthExaminer
+    capacity: CapacityWatch
     redundancy: RedundancyWatch
     processes: HostProcesses
     features: Sequence[ProblemSource] = ()
@@ -59,7 +59,7 @@ class SelfCheck:
     startup_sources: Sequence[ProblemSource] = ()
     """Those of `features` whose problems can fail the readiness check."""
 
-    on_look: Callable[[Problem | None], None] = attrs.field(
+    on_check: Callable[[Problem | None], None] = attrs.field(
         default=lambda problem: None, kw_only=True
     )
     """Called after each periodic check with the problem that fails readiness, or None."""
@@ -67,17 +67,17 @@ class SelfCheck:
     is_stopping: bool = attrs.field(default=False, init=False)
     """True during shutdown, when load balancers should stop sending clients."""
 
-    _since: dict[tuple[str, str], tuple[float, float]] = attrs.field(factory=dict)
+    _first_seen: dict[tuple[str, str], tuple[float, float]] = attrs.field(factory=dict)
     """Times when each problem was first seen, by the wall clock and by the monotonic clock."""
 
-    _told: dict[tuple[str, str], tuple[Problem, float]] = attrs.field(factory=dict)
+    _reported: dict[tuple[str, str], tuple[Problem, float]] = attrs.field(factory=dict)
     """The unresolved problems that have been announced, with their start times."""
 
     _checks: Repeater = attrs.field(init=False)
-    _tasks: StallWatch = attrs.field(init=False)
+    _stall_watch: StallWatch = attrs.field(init=False)
     _has_adopted_pauses: bool = False
 
-    _was_whole: bool = False
+    _has_started_fully: bool = False
     """True once all of this host's ring members have been up at the same time."""
 
     view: Membership = attrs.field(init=False)
@@ -87,14 +87,14 @@ class SelfCheck:
         self.view = self.kernel.cluster.view
         self.clock = self.kernel.env.reactor
         self._checks = Repeater(self.clock, self._check_periodically)
-        self._tasks = StallWatch(self.kernel.background.runner)
+        self._stall_watch = StallWatch(self.kernel.background.runner)
 
     def start(self) -> None:
         self.examiner.speed.start()
-        self._checks.wake(LOOK_S)
+        self._checks.wake(CHECK_INTERVAL_S)
 
     def stop(self) -> None:
-        self.room.stop()
+        self.capacity.stop()
         self.examiner.speed.stop()
         self._checks.stop()
 
@@ -104,7 +104,7 @@ class SelfCheck:
             self.examiner.snapshot(self.redundancy.availability()),
             has_unavailable_data=self.redundancy.has_unavailable_data,
             has_failing_disks=self.redundancy.has_failing_disks,
-            stalled=self._tasks.stalled(),
+            stalled=self._stall_watch.stalled_tasks(),
         )
         sources: list[ProblemSource] = [self.redundancy, *self.features]
         problems = find_problems(
@@ -112,10 +112,12 @@ class SelfCheck:
         )
         keys = [(problem.code, problem.about) for problem in problems]
         now = (self.kernel.env.wall_clock(), self.clock.seconds())
-        self._since = {key: self._since.get(key, now) for key in keys}
-        return [(problem, self._since[key][0]) for problem, key in zip(problems, keys, strict=True)]
+        self._first_seen = {key: self._first_seen.get(key, now) for key in keys}
+        return [
+            (problem, self._first_seen[key][0]) for problem, key in zip(problems, keys, strict=True)
+        ]
 
-    def why_not_ready(self) -> Problem | None:
+    def readiness_problem(self) -> Problem | None:
         """Return the worst problem that keeps this node from serving, or None if it is ready."""
         if not any(problem.stops for problem in self._readiness_problems()):
             return None
@@ -133,7 +135,7 @@ class SelfCheck:
     def _disk_problems(self) -> Iterable[Problem]:
         return disk_problems(Snapshot(name=self.view.name, disk=self.examiner.disk_state()))
 
-    def why_host_not_ready(self) -> Problem | None:
+    def host_readiness_problem(self) -> Problem | None:
         """Return the problem that makes the host fail its readiness check, or None.
 
         At startup, all of the host's processes must be up; rolling restarts rely on this. A process
@@ -145,15 +147,15 @@ class SelfCheck:
                 "nodes."
             )
             return Problem("stopping", "note", host_of(self.view.name), message, "", stops=True)
-        problem = self.why_not_ready()
-        if problem is None and (absent := self._awaited_processes()):
+        problem = self.readiness_problem()
+        if problem is None and (absent := self._check_awaited_processes()):
             message = f"This node is still waiting for {format_names(map(format_process, absent))}."
             return Problem("process_away", "warn", host_of(self.view.name), message, "", stops=True)
         return problem
 
-    def _awaited_processes(self) -> list[str]:
+    def _check_awaited_processes(self) -> list[str]:
         view = self.view
-        if self._was_whole or not view.joined:
+        if self._has_started_fully or not view.joined:
             return []
         peers = view.peers.by_name
         other_processes = (
@@ -164,16 +166,16 @@ class SelfCheck:
             for name in other_processes
             if name not in peers or not peers[name].health.has_handshake
         ]
-        failed_disks = {disk.index for disk in self.kernel.env.disks.listed if disk.fault}
+        failed_disks = {disk.index for disk in self.kernel.env.disks.entries if disk.fault}
         absent = [name for name in absent if index_of(name) not in failed_disks]
-        self._was_whole = not absent
+        self._has_started_fully = not absent
         return absent
 
     def readings(self) -> Iterable[Gauge]:
         """Yield the metrics for capacity, problems, stalls, disk faults and certificates."""
         health = self.kernel.storage.disk.health
         certificates = self.examiner.certificates
-        yield from self.room.readings()
+        yield from self.capacity.readings()
         yield from self.redundancy.readings()
         yield from self.examiner.speed.readings()
         problem_counts = Counter((problem.code, problem.severity) for problem, _ in self.problems())
@@ -190,57 +192,62 @@ class SelfCheck:
 
     async def _check_periodically(self) -> float:
         self._run_check()
-        return LOOK_S
+        return CHECK_INTERVAL_S
 
     @timed
     def _run_check(self) -> None:
         self.kernel.cluster.identity.traffic()  # Request rates need periodic samples.
-        self.room.look()
-        self.redundancy.look()
-        self.examiner.speed.look()
+        self.capacity.poll()
+        self.redundancy.poll()
+        self.examiner.speed.poll()
         self._adopt_pauses()
-        self._awaited_processes()  # Detects the end of startup even without readiness probes.
+        self._check_awaited_processes()  # Detects the end of startup even without readiness probes.
         self.view.gossip.count_lost_datagrams()
         self.examiner.check_disk()
         problems = {(problem.code, problem.about): problem for problem, _ in self.problems()}
-        self._look_at_tasks({code for code, _ in problems})
+        self._check_tasks({code for code, _ in problems})
         self.view.is_disk_failing = any(problem.stops for problem in self._disk_problems())
         # Less serious problems are logged only if the next check still finds them.
-        cutoff = self.clock.seconds() - LOOK_S
+        cutoff = self.clock.seconds() - CHECK_INTERVAL_S
         confirmed_problems = {
             key: problem
             for key, problem in problems.items()
-            if problem.severity == "bad" or self._since[key][1] <= cutoff or key in self._told
+            if problem.severity == "bad"
+            or self._first_seen[key][1] <= cutoff
+            or key in self._reported
         }
         self._announce_changes(confirmed_problems)
-        self.on_look(next((problem for problem in problems.values() if problem.stops), None))
+        self.on_check(next((problem for problem in problems.values() if problem.stops), None))
 
-    def _look_at_tasks(self, codes: set[str]) -> None:
+    def _check_tasks(self, codes: set[str]) -> None:
         # Other members report these problems themselves.
         if self.redundancy.has_failing_disks:
             codes.add("disk_fails")
         if self.examiner.has_full_peer():
             codes.add("disk_full")
-        self._tasks.look(codes)
+        self._stall_watch.poll(codes)
 
     def _announce_changes(self, problems: Mapping[tuple[str, str], Problem]) -> None:
         """Announce the problems that appeared or were resolved since the last check."""
-        report = self.kernel.env.journal.tell
+        report = self.kernel.env.journal.publish
         codes = {code for code, _ in problems}
         host_name = host_of(self.view.name)
         announced = {
-            key: (problem, self._told[key][1] if key in self._told else self._since[key][1])
+            key: (
+                problem,
+                self._reported[key][1] if key in self._reported else self._first_seen[key][1],
+            )
             for key, problem in problems.items()
         }
         for key, problem in problems.items():
-            if key not in self._told:
-                report(problem_began(problem, host_name))
-        for key, (problem, since) in self._told.items():
+            if key not in self._reported:
+                report(problem_started(problem, host_name))
+        for key, (problem, since) in self._reported.items():
             if key not in problems and codes & WORSE_FORMS.get(problem.code, frozenset()):
                 announced[key] = problem, since  # Escalated, not resolved.
             elif key not in problems:
                 report(problem_ended(problem, host_name, self.clock.seconds() - since))
-        self._told = announced
+        self._reported = announced
 
     def _adopt_pauses(self) -> None:
         if self.view.joined and not self._has_adopted_pauses:

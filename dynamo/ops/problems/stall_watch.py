@@ -7,7 +7,7 @@ from collections.abc import Collection
 import attrs
 
 from dynamo.kernel.background.runner import Runner, UnfinishedWork
-from dynamo.ops.problems.examiner import LOOK_S
+from dynamo.ops.problems.examiner import CHECK_INTERVAL_S
 from dynamo.ops.problems.rules.task_rules import STALLED_S, is_explained
 
 
@@ -22,23 +22,23 @@ class StallWatch:
     runner: Runner
     _unchanged: dict[str, tuple[UnfinishedWork, int]] = attrs.field(factory=dict)
 
-    def look(self, codes: Collection[str]) -> None:
-        """Examine the tasks. Call this every `LOOK_S` with the codes of the present problems."""
+    def poll(self, codes: Collection[str]) -> None:
+        """Examine the tasks. Call this every `CHECK_INTERVAL_S` with the codes of the present problems."""
         self._unchanged = {
-            work.name: (work, self._count_looks(work) + 1)
+            work.name: (work, self._count_stalled_checks(work) + 1)
             for work in self.runner.list_unfinished()
             if not is_explained(work.name, codes)
         }
 
-    def stalled(self) -> dict[str, str]:
+    def stalled_tasks(self) -> dict[str, str]:
         """Return the stalled tasks with their last failure, which is "" if a step hangs."""
-        checks_max = STALLED_S / LOOK_S
+        checks_max = STALLED_S / CHECK_INTERVAL_S
         return {
-            name: work.why
+            name: work.reason
             for name, (work, checks) in self._unchanged.items()
             if checks > checks_max
         }
 
-    def _count_looks(self, work: UnfinishedWork) -> int:
+    def _count_stalled_checks(self, work: UnfinishedWork) -> int:
         previous, checks = self._unchanged.get(work.name, (work, 0))
         return checks if previous.progress == work.progress else 0

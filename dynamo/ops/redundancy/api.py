@@ -7,9 +7,9 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.errors import BadRequest
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, about, describe
+from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.redundancy.rules.availability import RequestKind
 from dynamo.kernel.redundancy.rules.survey import State
@@ -18,7 +18,7 @@ from dynamo.ops.redundancy.rules import count_tolerated_failures, is_settled, li
 from dynamo.ops.redundancy.watch import RedundancyWatch
 from dynamo.rest.parameters import read_query
 
-PARAMETERS: Named = {"partitions": about(bool, "`true` to list each partition.")}
+PARAMETERS: ParameterTypes = {"partitions": documented(bool, "`true` to list each partition.")}
 
 
 class _PartitionRedundancy(msgspec.Struct):
@@ -61,8 +61,8 @@ class RedundancyApi:
     app = ApiRoutes()
 
     @app.route("/v1/redundancy", methods=["GET"])
-    @describe("Cluster", query=PARAMETERS, answers={200: _Redundancy})
-    async def get_redundancy(self, request: Request) -> Answer:
+    @describe("Cluster", query=PARAMETERS, responses={200: _Redundancy})
+    async def get_redundancy(self, request: Request) -> HttpResponse:
         """Ask all nodes, and get the number of healthy, degraded and unavailable partitions."""
         partitions_flag = read_query(request, PARAMETERS).get("partitions", "false")
         if partitions_flag not in ("true", "false"):
@@ -81,4 +81,4 @@ class RedundancyApi:
         )
         if partitions_flag == "true":
             redundancy.by_partition = [_PartitionRedundancy(*grade) for grade in survey.partitions]
-        return json_answer(redundancy)
+        return json_response(redundancy)

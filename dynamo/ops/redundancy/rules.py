@@ -26,9 +26,19 @@ def list_reasons(survey: Survey) -> list[str]:
     """Return sentences that say why not all partitions are healthy."""
     if survey.grade.state == "healthy":
         return []
-    loss_reasons = [problem.says for problem in _lost_files(survey)]
-    gap_reasons = [*_down(survey), *_gaps(survey), *_missing_fragments(survey), *_hints(survey)]
-    return [*loss_reasons, *gap_reasons, *_doubts(survey), *_older(survey)]
+    loss_reasons = [problem.says for problem in _loss_problems(survey)]
+    gap_reasons = [
+        *_describe_down_members(survey),
+        *_describe_gaps(survey),
+        *_describe_fragment_gaps(survey),
+        *_describe_hints(survey),
+    ]
+    return [
+        *loss_reasons,
+        *gap_reasons,
+        *_describe_unverified(survey),
+        *_describe_old_releases(survey),
+    ]
 
 
 def count_tolerated_failures(survey: Survey) -> FailureTolerance:
@@ -42,7 +52,14 @@ def count_tolerated_failures(survey: Survey) -> FailureTolerance:
 def is_settled(survey: Survey) -> bool:
     """Return True if redundancy is healthy, ignoring hints in transit and older-release nodes."""
     return survey.grade.state == "healthy" or not (
-        survey.down or any((*_gaps(survey), *_missing_fragments(survey), *_doubts(survey)))
+        survey.down
+        or any(
+            (
+                *_describe_gaps(survey),
+                *_describe_fragment_gaps(survey),
+                *_describe_unverified(survey),
+            )
+        )
     )
 
 
@@ -50,46 +67,46 @@ def find_problems(survey: Survey) -> Iterator[Problem]:
     """Yield the problems found by a redundancy survey. Down members are reported separately."""
     if survey.grade.state == "healthy":
         return
-    loss_problems = list(_lost_files(survey))
+    loss_problems = list(_loss_problems(survey))
     yield from loss_problems
     for bucket_id, grade in survey.coded_buckets.items():
         is_lost = any(problem.about == survey.bucket_names[bucket_id] for problem in loss_problems)
         if grade.state in ("degraded", "unavailable") and not is_lost:
-            yield from _fragments_missing(survey, bucket_id, grade)
+            yield from _fragment_problems(survey, bucket_id, grade)
     is_explained = loss_problems or any(
         grade.state == "unavailable" for grade in survey.coded_buckets.values()
     )
     if survey.without_replica and not is_explained:
-        yield _unavailable(survey)
+        yield _unreadable_problem(survey)
     impact = "The affected files survive fewer failures than configured until this is resolved."
     # `dynamo wait` does not return while a member is down.
     first_remedy = _END_OUTAGE if survey.down else _WAIT
-    if gaps := " ".join(_gaps(survey, [problem.about for problem in loss_problems])):
+    if gaps := " ".join(_describe_gaps(survey, [problem.about for problem in loss_problems])):
         yield Problem("redundancy_degraded", "warn", CLUSTER, gaps, impact, (first_remedy, _RESUME))
-    elif hints := " ".join(_hints(survey)):
+    elif hints := " ".join(_describe_hints(survey)):
         yield Problem("redundancy_degraded", "note", CLUSTER, hints, impact, (first_remedy,))
     impact = "Files may have fewer replicas or fragments than configured."
-    if unverified := " ".join(_doubts(survey)):
+    if unverified := " ".join(_describe_unverified(survey)):
         message = f"Redundancy is unknown. {unverified}"
         yield Problem(
             "redundancy_unknown", "warn", CLUSTER, message, impact, (first_remedy, _RESUME)
         )
-    elif old_releases := " ".join(_older(survey)):
+    elif old_releases := " ".join(_describe_old_releases(survey)):
         message = f"Redundancy is unknown. {old_releases}"
         upgrade_remedy = Remedy("Finish the upgrade.")
         yield Problem("redundancy_unknown", "note", CLUSTER, message, impact, (upgrade_remedy,))
 
 
-def _sentence(prefix: str, members: Iterable[str]) -> Iterator[str]:
+def _describe_members(prefix: str, members: Iterable[str]) -> Iterator[str]:
     if names := {format_member(name) for name in members}:
         yield f"{prefix} {format_names(names)}."
 
 
-def _down(survey: Survey) -> Iterator[str]:
-    return _sentence("Down or unreachable:", survey.down)
+def _describe_down_members(survey: Survey) -> Iterator[str]:
+    return _describe_members("Down or unreachable:", survey.down)
 
 
-def _gaps(survey: Survey, buckets_with_loss: Container[str] = ()) -> Iterator[str]:
+def _describe_gaps(survey: Survey, buckets_with_loss: Container[str] = ()) -> Iterator[str]:
     reports = survey.reports.items()
     incomplete_members = [name for name, report in reports if report.incomplete]
     incomplete_members += [name for name, is_filled in survey.older.items() if not is_filled]
@@ -97,15 +114,15 @@ def _gaps(survey: Survey, buckets_with_loss: Container[str] = ()) -> Iterator[st
     incomplete_members += [
         name for name, report in reports if report.behind and name not in hint_targets
     ]
-    yield from _sentence("Replicas have yet to be copied to", incomplete_members)
-    yield from _sentence(
+    yield from _describe_members("Replicas have yet to be copied to", incomplete_members)
+    yield from _describe_members(
         "A disk is failing on", (name for name, report in reports if report.is_failing)
     )
     if buckets := _affected_buckets(survey, buckets_with_loss, is_coded=False):
         yield f"Files in {buckets} have damaged or unreadable replicas."
 
 
-def _missing_fragments(survey: Survey) -> Iterator[str]:
+def _describe_fragment_gaps(survey: Survey) -> Iterator[str]:
     if buckets := _affected_buckets(survey, is_coded=True):
         yield f"Erasure-coded files in {buckets} lack fragments."
 
@@ -123,30 +140,32 @@ def _affected_buckets(
     return format_names(names) if names else ""
 
 
-def _hints(survey: Survey) -> Iterator[str]:
+def _describe_hints(survey: Survey) -> Iterator[str]:
     targets = (name for report in survey.reports.values() for name in report.hints)
-    return _sentence("Hints are still being delivered to", targets)
+    return _describe_members("Hints are still being delivered to", targets)
 
 
-def _doubts(survey: Survey) -> Iterator[str]:
+def _describe_unverified(survey: Survey) -> Iterator[str]:
     if not survey.ring.members:
         yield "This node does not know the ring yet."
     for name, reason in list(survey.unverified.items())[:EXAMPLES_MAX]:
         yield f"{format_member(name)} {reason}."
     uncompared_members = (name for name, report in survey.reports.items() if report.uncompared)
     pending_members = {*survey.outdated, *uncompared_members} - survey.unverified.keys()
-    yield from _sentence(
+    yield from _describe_members(
         "The inventory of replicas and fragments has not finished on", pending_members
     )
 
 
-def _older(survey: Survey) -> Iterator[str]:
-    return _sentence("A release that cannot report its redundancy runs on", survey.older)
+def _describe_old_releases(survey: Survey) -> Iterator[str]:
+    return _describe_members("A release that cannot report its redundancy runs on", survey.older)
 
 
-def _unavailable(survey: Survey) -> Problem:
+def _unreadable_problem(survey: Survey) -> Problem:
     partition_share = f"{survey.without_replica} of {survey.ring.partitions} partitions"
-    message = " ".join([f"Files in {partition_share} have no readable replica.", *_down(survey)])
+    message = " ".join(
+        [f"Files in {partition_share} have no readable replica.", *_describe_down_members(survey)]
+    )
     remedy = Remedy("List the files, and fix the read errors that this shows.", "dynamo scrub")
     impact = "They are not lost while the disks with their replicas exist."
     return Problem(
@@ -159,13 +178,16 @@ def _unavailable(survey: Survey) -> Problem:
     )
 
 
-def _fragments_missing(survey: Survey, bucket_id: bytes, grade: Grade) -> Iterator[Problem]:
+def _fragment_problems(survey: Survey, bucket_id: bytes, grade: Grade) -> Iterator[Problem]:
     bucket = survey.bucket_names[bucket_id]
     has_findings = any(finding.bucket_id == bucket_id for finding, _ in survey.findings)
     if survey.schemes[bucket_id].k == 1 and not has_findings:
         return  # The fragments are replicas on the owners, and `copies_missing` covers these.
     message = " ".join(
-        [f"Erasure-coded files in bucket {bucket!r} lack fragments.", *_down(survey)]
+        [
+            f"Erasure-coded files in bucket {bucket!r} lack fragments.",
+            *_describe_down_members(survey),
+        ]
     )
     impact = f"They survive the loss of {format_count(max(grade.spare, 0), 'more node')}."
     if grade.state == "unavailable":
@@ -180,7 +202,7 @@ def _fragments_missing(survey: Survey, bucket_id: bytes, grade: Grade) -> Iterat
     yield Problem("fragments_missing", severity, bucket, message, impact, remedies)
 
 
-def _lost_files(survey: Survey) -> Iterator[Problem]:
+def _loss_problems(survey: Survey) -> Iterator[Problem]:
     by_bucket: dict[tuple[str, bytes], list[LostFiles]] = {}
     for lost_files in (loss for report in survey.reports.values() for loss in report.lost):
         if lost_files.bucket_id in survey.bucket_names:

@@ -45,35 +45,35 @@ class RedundancyWatch:
     _revision: int = -1
     """The revision of the membership that `_survey` reflects."""
 
-    _began: float = -inf
+    _started_at: float = -inf
     """The start time of the cached survey."""
 
-    _running: int = 0
+    _running_surveys: int = 0
 
     async def refresh(self) -> Survey:
         started_at = self.clock.seconds()
-        self._running += 1
+        self._running_surveys += 1
         try:
             survey = await self.redundancy.survey()
         finally:
-            self._running -= 1
-        if started_at >= self._began:
-            self._began = started_at
-            self._keep(survey)
+            self._running_surveys -= 1
+        if started_at >= self._started_at:
+            self._started_at = started_at
+            self._cache_survey(survey)
         return survey
 
     async def refresh_if_old(self) -> None:
-        if self._age() >= 1:
+        if self._age_in_intervals() >= 1:
             await self.refresh()
 
     def refresh_soon(self) -> None:
         """Begin a survey, unless one is running or the last one is recent."""
-        if not self._running:
+        if not self._running_surveys:
             Deferred.fromCoroutine(self.refresh_if_old()).addErrback(
                 lambda failure: log.failure("The survey of redundancy failed", failure)
             )
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Refresh the redundancy survey while the cluster may be degraded. Called periodically."""
         view = self.redundancy.view
         locator = self.redundancy.locator
@@ -81,13 +81,13 @@ class RedundancyWatch:
         is_degraded = watches_holders and not all(
             view.is_healthy(m.name) for m in view.ring.members
         )
-        if self._problems or is_degraded or self.redundancy.inventory.last.findings:
+        if self._problems or is_degraded or self.redundancy.inventory.last_scan.findings:
             self.refresh_soon()
-        elif self._age() > 5 and self._survey is not None and self._survey.reports:
+        elif self._age_in_intervals() > 5 and self._survey is not None and self._survey.reports:
             self._survey = None  # An old "healthy" must not be shown.
 
     def partitions(self) -> Partitions:
-        counts = self._current().counts
+        counts = self._current_survey().counts
         return Partitions(
             counts["healthy"], counts["degraded"], counts["unavailable"], counts["unknown"]
         )
@@ -108,13 +108,13 @@ class RedundancyWatch:
         return self.redundancy.availability.assess(self._reports())
 
     def unavailable_buckets(self) -> Mapping[RequestKind, list[str]]:
-        return self._current().unavailable_buckets
+        return self._current_survey().unavailable_buckets
 
     def tolerance(self) -> FailureTolerance:
-        return count_tolerated_failures(self._current())
+        return count_tolerated_failures(self._current_survey())
 
     def readings(self) -> Iterable[Gauge]:
-        survey = self._current()
+        survey = self._current_survey()
         yield Gauge(
             "redundancy_partitions",
             {(state,): count for state, count in survey.counts.items()},
@@ -133,18 +133,18 @@ class RedundancyWatch:
     def _reports(self) -> Mapping[str, MemberReport]:
         return {} if self._survey is None else self._survey.reports
 
-    def _age(self) -> float:
+    def _age_in_intervals(self) -> float:
         """Return the age of the last survey as a multiple of the refresh interval."""
         member_count = len(self.redundancy.view.ring.members)
         interval_s = max(INTERVAL_S, INTERVAL_PER_MEMBER_S * member_count)
-        return (self.clock.seconds() - self._began) / interval_s
+        return (self.clock.seconds() - self._started_at) / interval_s
 
-    def _keep(self, survey: Survey) -> None:
+    def _cache_survey(self, survey: Survey) -> None:
         self._survey = survey
         self._revision = self.redundancy.view.revision
         self._problems = list(find_problems(survey))
 
-    def _current(self) -> Survey:
+    def _current_survey(self) -> Survey:
         """Return the cached survey, updated with the members' current liveness.
 
         Without a cached survey, redundancy that liveness does not determine is reported as unknown.

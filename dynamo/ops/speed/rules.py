@@ -16,7 +16,7 @@ import attrs
 from dynamo.kernel.wire.speed import SpeedReport
 
 WINDOW_S = 30.0
-BEAT_S_MAX = 10.0
+SAMPLE_S_MAX = 10.0
 """Upper bound on one timer sample, so that a single long suspend is not reported as slowness."""
 
 LATE_S = 0.01
@@ -41,13 +41,13 @@ STALLING_S = 2.0
 SLOW_SYNC_S = 0.25
 """The sync latency at which a disk is reported as slow, regardless of other nodes' disks."""
 
-UNLIKE_SYNC_S = 0.08
-UNLIKE_FACTOR = 10
+OUTLIER_SYNC_S = 0.08
+OUTLIER_FACTOR = 10
 """A disk is a slow outlier if its sync latency reaches both this time and this multiple of the
 other nodes' median."""
 
 
-class Beat(NamedTuple):
+class TimerSample(NamedTuple):
     """One timer interval in seconds: length, lateness, and CPU, run queue and throttled time."""
 
     elapsed: float
@@ -65,25 +65,25 @@ class Beat(NamedTuple):
 class StallMeter:
     """A sliding window of timer samples over `WINDOW_S` seconds."""
 
-    _beats: deque[Beat] = attrs.field(factory=deque)
+    _samples: deque[TimerSample] = attrs.field(factory=deque)
     _covered_s: float = 0.0
     _is_slow: bool = False
 
-    def add(self, sample: Beat) -> None:
-        if sample.elapsed > BEAT_S_MAX:
-            sample = Beat(*(seconds * BEAT_S_MAX / sample.elapsed for seconds in sample))
-        self._beats.append(sample)
+    def add(self, sample: TimerSample) -> None:
+        if sample.elapsed > SAMPLE_S_MAX:
+            sample = TimerSample(*(seconds * SAMPLE_S_MAX / sample.elapsed for seconds in sample))
+        self._samples.append(sample)
         self._covered_s += sample.elapsed
-        while self._covered_s - self._beats[0].elapsed >= WINDOW_S:
-            self._covered_s -= self._beats.popleft().elapsed
+        while self._covered_s - self._samples[0].elapsed >= WINDOW_S:
+            self._covered_s -= self._samples.popleft().elapsed
 
-    def judge(self) -> SpeedReport:
+    def assess(self) -> SpeedReport:
         """Report whether the process is stalling, and why."""
-        late_samples = [sample for sample in self._beats if sample.delay >= LATE_S <= sample.lost]
+        late_samples = [sample for sample in self._samples if sample.delay >= LATE_S <= sample.lost]
         if not late_samples:
             self._is_slow = False
             return SpeedReport()
-        total = Beat(*map(sum, zip(*self._beats, strict=True)))
+        total = TimerSample(*map(sum, zip(*self._samples, strict=True)))
         window_s = max(self._covered_s, WINDOW_S)
         lost_s = sum(sample.lost for sample in late_samples)
         mean_delay_s = lost_s / len(late_samples)
@@ -109,6 +109,6 @@ class StallMeter:
 def is_sync_slow(sync_s: float, peer_syncs: Sequence[float]) -> bool:
     """Return True if a sync latency is high, in itself or compared with those of other nodes."""
     is_outlier = bool(peer_syncs) and sync_s >= max(
-        UNLIKE_SYNC_S, UNLIKE_FACTOR * median(peer_syncs)
+        OUTLIER_SYNC_S, OUTLIER_FACTOR * median(peer_syncs)
     )
     return is_outlier or sync_s >= SLOW_SYNC_S

@@ -14,23 +14,23 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.peer_table import PeerState
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.wire.speed import SpeedReport
-from dynamo.ops.problems.rules.speed_rules import SLOW_ANSWER_S
-from dynamo.ops.speed.rules import LATE_S, UNLIKE_SYNC_S, Beat, StallMeter, is_sync_slow
+from dynamo.ops.problems.rules.speed_rules import SLOW_RESPONSE_S
+from dynamo.ops.speed.rules import LATE_S, OUTLIER_SYNC_S, StallMeter, TimerSample, is_sync_slow
 from dynamo.runtime.cpu_times import CpuTimes
 
-BEAT_S = (0.15, 0.35)
+INTERVAL_RANGE_S = (0.15, 0.35)
 """The range of the sampling interval. A fixed interval could synchronize with periodic pauses."""
 
 _GOLDEN = 0.6180339887
 """Golden-ratio steps spread the intervals evenly without a random number generator."""
 
-KEPT_S = 60.0
+SAMPLE_TTL_S = 60.0
 """How long speed reports and round-trip samples stay valid."""
 
 ROUND_TRIPS = 4
 """The number of consecutive slow round trips that marks a member as slow."""
 
-ASKED_MAX = 8
+PROBES_MAX = 8
 """The maximum number of apparently slow members probed per check."""
 
 CONNECTED_S = 5.0
@@ -45,7 +45,7 @@ class SpeedWatch:
 
     _meter: StallMeter = attrs.field(factory=StallMeter)
     _timer: Any = None
-    _step: float = 0.0
+    _phase: float = 0.0
     _lost_s: float = 0.0
     _round_trips: dict[str, tuple[tuple[float, float], ...]] = attrs.field(factory=dict)
     """The (sent, received) times of the last requests to each member."""
@@ -55,15 +55,15 @@ class SpeedWatch:
         return self.kernel.cluster.identity.speed
 
     def start(self) -> None:
-        self._await_beat(self.kernel.env.processor_times())
+        self._schedule_sample(self.kernel.env.processor_times())
 
     def stop(self) -> None:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Update the report and probe members that seem slow. A healthy cluster sends nothing."""
-        self._judge()
+        self._update_report()
         view = self.kernel.cluster.view
         peers = self.kernel.cluster.view.peers.by_name
         self._round_trips = {
@@ -74,20 +74,20 @@ class SpeedWatch:
             if peer.info is not None
         }
         suspects = [name for name, peer in peers.items() if self._seems_slow(peer)]
-        if len(suspects) > 2 and view.patience_s() > SLOW_ANSWER_S:
+        if len(suspects) > 2 and view.silence_grace_s() > SLOW_RESPONSE_S:
             # The whole cluster is busy, and more probes would only add to its load.
-            view.ask_again(min(suspects, key=lambda name: peers[name].hello_times))
-        elif suspects or (self.report.sync or 0.0) >= UNLIKE_SYNC_S:
+            view.poll_member(min(suspects, key=lambda name: peers[name].hello_times))
+        elif suspects or (self.report.sync or 0.0) >= OUTLIER_SYNC_S:
             # Probe some other members as a baseline, least recently measured first.
             baseline = sorted(
                 peers.keys() - suspects, key=lambda name: (peers[name].hello_times, name)
             )
-            for name in (*suspects[:ASKED_MAX], *baseline[:2]):
-                view.ask_again(name)
+            for name in (*suspects[:PROBES_MAX], *baseline[:2]):
+                view.poll_member(name)
 
     def report_of(self, peer: PeerState) -> SpeedReport:
         """Return a member's speed report, or an empty one if it is stale."""
-        is_recent = self._now() - peer.hello_times[1] < KEPT_S
+        is_recent = self._now() - peer.hello_times[1] < SAMPLE_TTL_S
         return peer.info.speed if peer.info is not None and is_recent else SpeedReport()
 
     def round_trip_s(self, peer: PeerState) -> float | None:
@@ -96,17 +96,17 @@ class SpeedWatch:
         durations = [
             received_at - sent_at
             for sent_at, received_at in round_trips
-            if self._now() - received_at < KEPT_S
+            if self._now() - received_at < SAMPLE_TTL_S
         ]
-        shortest_s = min(durations, default=SLOW_ANSWER_S)
-        return shortest_s if shortest_s < SLOW_ANSWER_S or len(durations) == ROUND_TRIPS else None
+        shortest_s = min(durations, default=SLOW_RESPONSE_S)
+        return shortest_s if shortest_s < SLOW_RESPONSE_S or len(durations) == ROUND_TRIPS else None
 
-    def takes_connections(self, peer: PeerState) -> bool:
+    def accepts_connections(self, peer: PeerState) -> bool:
         """Return True if a member has accepted a connection since it became unresponsive."""
         cluster = self.kernel.cluster
         member = peer.member
         if not peer.is_running:
-            since = cluster.view.gossip.heard.get(member.name, inf) + SLOW_ANSWER_S
+            since = cluster.view.gossip.last_contact.get(member.name, inf) + SLOW_RESPONSE_S
         elif peer.failing_since is not None:
             since = max(peer.failing_since, self._now() - CONNECTED_S)
         else:
@@ -122,40 +122,44 @@ class SpeedWatch:
         report = self.report_of(peer)
         (sent_at, received_at) = peer.hello_times
         return peer.is_running and bool(
-            report.stalls or report.slow_disk or received_at - sent_at >= SLOW_ANSWER_S
+            report.stalls or report.slow_disk or received_at - sent_at >= SLOW_RESPONSE_S
         )
 
     def _now(self) -> float:
         now: float = self.kernel.env.reactor.seconds()
         return now
 
-    def _await_beat(self, times: CpuTimes) -> None:
-        self._step = (self._step + _GOLDEN) % 1
-        interval_s = BEAT_S[0] + self._step * (BEAT_S[1] - BEAT_S[0])
+    def _schedule_sample(self, times: CpuTimes) -> None:
+        self._phase = (self._phase + _GOLDEN) % 1
+        interval_s = INTERVAL_RANGE_S[0] + self._phase * (INTERVAL_RANGE_S[1] - INTERVAL_RANGE_S[0])
         self._timer = self.kernel.env.reactor.callLater(
-            interval_s, self._beat, self._now(), interval_s, times
+            interval_s, self._take_sample, self._now(), interval_s, times
         )
 
-    def _beat(self, scheduled_at: float, interval_s: float, previous_times: CpuTimes) -> None:
+    def _take_sample(
+        self, scheduled_at: float, interval_s: float, previous_times: CpuTimes
+    ) -> None:
         elapsed = self._now() - scheduled_at
         times = self.kernel.env.processor_times()
-        sample = Beat(
+        sample = TimerSample(
             elapsed,
             elapsed - interval_s,
             *(current - previous for current, previous in zip(times, previous_times, strict=True)),
         )
         self._meter.add(sample)
-        self._await_beat(times)
+        self._schedule_sample(times)
         if sample.lost >= LATE_S:
             self._lost_s += sample.lost
-            self._judge()
+            self._update_report()
 
-    def _judge(self) -> None:
+    def _update_report(self) -> None:
         cluster = self.kernel.cluster
-        report = self._meter.judge()
-        syncs = self.kernel.storage.disk.health.syncs.items()
+        report = self._meter.assess()
+        syncs = self.kernel.storage.disk.health.sync_times.items()
         latencies = [
-            (seconds, folder) for folder, times in syncs if (seconds := times.usual_s) is not None
+            (seconds, folder)
+            for folder, times in syncs
+            if (seconds := times.typical_latency_s) is not None
         ]
         if latencies:
             seconds, folder = max(latencies)

@@ -5,16 +5,22 @@ from __future__ import annotations
 import attrs
 import msgspec
 
-from dynamo.errors import BucketExists, NoSuchBucket, Replaced, TooManyBuckets
-from dynamo.http.errors import Answer
+from dynamo.errors import BucketExists, NoSuchBucket, ResultReplaced, TooManyBuckets
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.rest.forms.fields import MULTIPART, Success, answer, bucket_in, read_form
-from dynamo.rest.parameters import RETRY, BucketName, read_attempt
+from dynamo.rest.forms.fields import (
+    MULTIPART,
+    Success,
+    form_response,
+    read_form,
+    require_bucket_name,
+)
+from dynamo.rest.parameters import IDEMPOTENCY_HEADER, BucketName, read_attempt
 from dynamo.rest.permissions import permissions_of
 
 
@@ -32,37 +38,37 @@ class BucketForms:
     @describe(
         "Forms",
         needs="form",
-        headers=RETRY,
+        headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _BucketForm},
-        answers={200: Success},
-        errors=(TooManyBuckets, BucketExists, Replaced),
+        responses={200: Success},
+        errors=(TooManyBuckets, BucketExists, ResultReplaced),
     )
-    async def create_bucket(self, request: Request) -> Answer:
+    async def create_bucket(self, request: Request) -> HttpResponse:
         """Create a bucket."""
-        name = bucket_in(await read_form(request), "name")
+        name = require_bucket_name(await read_form(request), "name")
         request.audit_note = AuditNote(target=name, is_change=True)
         permissions_of(request).require_create_bucket(name)
         properties = BucketProperties(owner=permissions_of(request).owner_of_new_bucket())
         node, _ = await self.coordinator.create_bucket(
-            name, properties, attempt=read_attempt(request), client_left=request.has_client_left
+            name, properties, attempt=read_attempt(request), client_left=request.check_client_left
         )
-        return answer(Success("Success", host_of(node)))
+        return form_response(Success("Success", host_of(node)))
 
     @app.route("/delete/bucket/", methods=["POST"])
     @describe(
         "Forms",
         needs="form",
-        headers=RETRY,
+        headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _BucketForm},
-        answers={200: Success},
-        errors=(NoSuchBucket, Replaced),
+        responses={200: Success},
+        errors=(NoSuchBucket, ResultReplaced),
     )
-    async def remove_bucket(self, request: Request) -> Answer:
+    async def remove_bucket(self, request: Request) -> HttpResponse:
         """Delete a bucket with all its files."""
-        name = bucket_in(await read_form(request), "name")
+        name = require_bucket_name(await read_form(request), "name")
         request.audit_note = AuditNote(target=name, is_change=True)
         await permissions_of(request).load_and_require("DeleteBucket", name)
         node, _ = await self.coordinator.delete_bucket(
-            name, attempt=read_attempt(request), client_left=request.has_client_left
+            name, attempt=read_attempt(request), client_left=request.check_client_left
         )
-        return answer(Success("Success", host_of(node)))
+        return form_response(Success("Success", host_of(node)))

@@ -5,9 +5,9 @@ from __future__ import annotations
 import attrs
 
 from dynamo.errors import NoSuchFile
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
-from dynamo.http.route_description import Returned, describe
+from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions
@@ -15,20 +15,20 @@ from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.rest.contexts import partial_context_token
 from dynamo.rest.forms.fields import reject_v1_query
 from dynamo.rest.object_response import (
-    FOUND,
+    OCTET_STREAM,
     READ_ERRORS,
     READ_HEADERS,
-    UNTYPED,
+    READ_RESULT_HEADERS,
     Binary,
     describe_content,
-    found_headers,
     node_headers,
-    serve_despite_replacement,
+    read_result_headers,
     serve_version,
+    serve_with_retries,
 )
 from dynamo.rest.permissions import permissions_of
 from dynamo.rest.siblings import (
-    MIXED,
+    MULTIPART_MIXED,
     SIBLING_COUNT,
     is_multipart_preferred,
     serve_multipart,
@@ -38,7 +38,7 @@ from dynamo.rest.write_headers import CONTENT_ENCODING
 from dynamo.text.media_types import guess_media_type
 
 _OPTIONS = RequestOptions(brief=True)
-_PACKED = {
+_COMPRESSED_TYPES = {
     "gzip": "application/gzip",
     "bzip2": "application/x-bzip2",
     "xz": "application/x-xz",
@@ -58,37 +58,37 @@ class FileDownload:
         "Forms",
         needs="read",
         headers=READ_HEADERS,
-        answers={
-            **describe_content({**FOUND, **SIBLING_COUNT}),
-            300: Returned(
-                {MIXED: Binary},
+        responses={
+            **describe_content({**READ_RESULT_HEADERS, **SIBLING_COUNT}),
+            300: ResponseSpec(
+                {MULTIPART_MIXED: Binary},
                 "All siblings, for `Accept: multipart/mixed`.",
-                {**FOUND, **SIBLING_COUNT},
+                {**READ_RESULT_HEADERS, **SIBLING_COUNT},
             ),
         },
         errors=(NoSuchFile, *READ_ERRORS),
         has_head=True,
     )
-    async def download_file(self, request: Request, bucket: str, key: str) -> Answer | None:
+    async def download_file(self, request: Request, bucket: str, key: str) -> HttpResponse | None:
         """Download a file. With siblings, return the newest; its context excludes the others."""
         bucket_name = decode_bucket(bucket)
         object_key = decode_key(key)
         reject_v1_query(request)
         request.foreground = True
-        return await serve_despite_replacement(
-            lambda: self._serve(request, bucket_name, object_key)
-        )
+        return await serve_with_retries(lambda: self._serve_file(request, bucket_name, object_key))
 
-    async def _serve(self, request: Request, bucket: str, key: str) -> Answer | None:
+    async def _serve_file(self, request: Request, bucket: str, key: str) -> HttpResponse | None:
         read_result = await self.coordinator.get(bucket, key, options=_OPTIONS)
         siblings = read_result.record.siblings()
         if not siblings:
             raise NoSuchFile(bucket, key)
         newest = siblings[0]
         if len(siblings) == 1:
-            headers = found_headers(self.coordinator, read_result)
+            headers = read_result_headers(self.coordinator, read_result)
         elif is_multipart_preferred(request):
-            headers = found_headers(self.coordinator, read_result) + sibling_headers(len(siblings))
+            headers = read_result_headers(self.coordinator, read_result) + sibling_headers(
+                len(siblings)
+            )
             await serve_multipart(request, self.coordinator, read_result, headers)
             return None
         else:
@@ -98,9 +98,9 @@ class FileDownload:
                 (b"X-Dynamo-Context", context.encode()),
                 *sibling_headers(len(siblings)),
             ]
-        permissions_of(request).require_stored(bucket, key, newest)
+        permissions_of(request).require_version_readable(bucket, key, newest)
         content_type = newest.content_type
-        if not content_type or content_type == UNTYPED:
+        if not content_type or content_type == OCTET_STREAM:
             content_type = _guess_type(
                 key.rpartition("/")[2], newest.meta.get(CONTENT_ENCODING, "").lower()
             )
@@ -116,5 +116,5 @@ def _guess_type(name: str, encoding: str) -> str:
     """
     content_type, compression = guess_media_type(name)
     if compression is not None and compression != encoding:
-        return _PACKED.get(compression, UNTYPED)
-    return content_type or UNTYPED
+        return _COMPRESSED_TYPES.get(compression, OCTET_STREAM)
+    return content_type or OCTET_STREAM

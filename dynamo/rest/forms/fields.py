@@ -8,7 +8,7 @@ from typing import Literal
 import msgspec
 
 from dynamo.errors import BadRequest
-from dynamo.http.errors import JSON, Answer
+from dynamo.http.errors import JSON, HttpResponse
 from dynamo.http.query import parse_query
 from dynamo.http.request import Request
 from dynamo.kernel.model.names import check_bucket, check_key, decode_text
@@ -42,25 +42,25 @@ def reject_v1_query(request: Request) -> None:
         reject_v1_options(name.decode("latin-1") for name, _ in parse_query(request.head.query))
 
 
-def bucket_and_key(fields: Fields) -> tuple[str, str]:
+def require_bucket_and_key(fields: Fields) -> tuple[str, str]:
     key = fields.get("name")
     if not key:
-        raise missing("name")
-    return bucket_in(fields, "bucket"), check_key(decode_text(key))
+        raise missing_field_error("name")
+    return require_bucket_name(fields, "bucket"), check_key(decode_text(key))
 
 
-def bucket_in(fields: Fields, field: str) -> str:
+def require_bucket_name(fields: Fields, field: str) -> str:
     name = fields.get(field)
     if not name:
-        raise missing(field)
+        raise missing_field_error(field)
     return check_bucket(decode_text(name))
 
 
-def missing(field: str) -> BadRequest:
+def missing_field_error(field: str) -> BadRequest:
     requirement = "as a file with a file name" if field == "file" else "and not empty"
     return BadRequest("missing_field", f"The form field {field!r} must be sent, {requirement}.")
 
 
-def answer(content: object) -> Answer:
+def form_response(content: object) -> HttpResponse:
     """Return a JSON response with a trailing newline, for readability in a terminal."""
-    return Answer(200, [(b"Content-Type", JSON)], msgspec.json.encode(content) + b"\n")
+    return HttpResponse(200, [(b"Content-Type", JSON)], msgspec.json.encode(content) + b"\n")

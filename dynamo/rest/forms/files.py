@@ -10,8 +10,8 @@ from typing import Literal
 import attrs
 import msgspec
 
-from dynamo.errors import FileExists, NoSuchBucket, NoSuchFile, Replaced, TooManyVersions
-from dynamo.http.errors import Answer
+from dynamo.errors import FileExists, NoSuchBucket, NoSuchFile, ResultReplaced, TooManyVersions
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import describe
 from dynamo.http.site import ApiRoutes
@@ -26,18 +26,18 @@ from dynamo.rest.forms.fields import (
     MULTIPART,
     Fields,
     Success,
-    answer,
-    bucket_and_key,
+    form_response,
     read_form,
+    require_bucket_and_key,
 )
 from dynamo.rest.forms.upload import read_upload_form
 from dynamo.rest.object_response import Binary
-from dynamo.rest.parameters import RETRY, BucketName, FileName, read_attempt
+from dynamo.rest.parameters import IDEMPOTENCY_HEADER, BucketName, FileName, read_attempt
 from dynamo.rest.permissions import permissions_of
 from dynamo.rest.siblings import LinkedSibling, link_siblings
 
 _OPTIONS = RequestOptions()
-_WRITE_ERRORS = (NoSuchBucket, Replaced, TooManyVersions)
+_WRITE_ERRORS = (NoSuchBucket, ResultReplaced, TooManyVersions)
 
 
 class _FileForm(msgspec.Struct):
@@ -94,70 +94,70 @@ class FileForms:
     @describe(
         "Forms",
         needs="form",
-        headers=RETRY,
+        headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _CreateForm},
-        answers={200: _Written},
+        responses={200: _Written},
         errors=(FileExists, *_WRITE_ERRORS),
     )
-    async def create_file(self, request: Request) -> Answer:
+    async def create_file(self, request: Request) -> HttpResponse:
         """Store a file that does not exist yet."""
-        return await self._store(request, "absent")
+        return await self._store_file(request, "absent")
 
     @app.route("/update/file/", methods=["POST"])
     @describe(
         "Forms",
         needs="form",
-        headers=RETRY,
+        headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _UpdateForm},
-        answers={200: _Written},
+        responses={200: _Written},
         errors=(*_WRITE_ERRORS, NoSuchFile),
     )
-    async def update_file(self, request: Request) -> Answer:
+    async def update_file(self, request: Request) -> HttpResponse:
         """Replace a file that exists."""
-        return await self._store(request, "present")
+        return await self._store_file(request, "present")
 
     @app.route("/delete/file/", methods=["POST"])
     @describe(
         "Forms",
         needs="form",
-        headers=RETRY,
+        headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _DeleteForm},
-        answers={200: Success},
+        responses={200: Success},
         errors=(*_WRITE_ERRORS, NoSuchFile),
     )
-    async def delete_file(self, request: Request) -> Answer:
+    async def delete_file(self, request: Request) -> HttpResponse:
         """Delete a file that exists."""
         fields = await read_form(request)
-        bucket, key = bucket_and_key(fields)
+        bucket, key = require_bucket_and_key(fields)
         request.audit_note = AuditNote(target=f"{bucket}/{key}")
         await permissions_of(request).load_and_require("DeleteObject", bucket, key)
         request.foreground = True
-        context = await self._context(fields, bucket, key)
-        with request.deleting(bucket, key):
+        context = await self._read_context(fields, bucket, key)
+        with request.record_deletion(bucket, key):
             write_result = await self.coordinator.delete(
                 bucket,
                 key,
                 context=context,
                 options=_OPTIONS,
                 expect="present",
-                condition=permissions_of(request).guard_of(bucket, key),
+                condition=permissions_of(request).write_guard(bucket, key),
                 attempt=read_attempt(request),
-                client_left=request.has_client_left,
+                client_left=request.check_client_left,
                 author=permissions_of(request).author(),
             )
-        return answer(Success("Success", host_of(write_result.coordinator)))
+        return form_response(Success("Success", host_of(write_result.coordinator)))
 
     @app.route("/read/file/", methods=["POST"])
     @describe(
         "Forms",
         needs="form",
         body={MULTIPART: _FileForm},
-        answers={200: _FoundFile},
+        responses={200: _FoundFile},
         errors=(NoSuchBucket, NoSuchFile),
     )
-    async def read_file(self, request: Request) -> Answer:
+    async def read_file(self, request: Request) -> HttpResponse:
         """Get the context, the vector clocks and the URL of a file, and list its siblings."""
-        bucket, key = bucket_and_key(await read_form(request))
+        bucket, key = require_bucket_and_key(await read_form(request))
         request.audit_note = AuditNote(target=f"{bucket}/{key}")
         await permissions_of(request).load_and_require("read", bucket, key)
         request.foreground = True
@@ -166,47 +166,49 @@ class FileForms:
         if not siblings:
             raise NoSuchFile(bucket, key)
         for version in siblings:
-            permissions_of(request).require_stored(bucket, key, version)
+            permissions_of(request).require_version_readable(bucket, key, version)
         content = _FoundFile(
             status="Success",
             node=host_of(read_result.coordinator),
             url=f"/file/{encode_segment(bucket)}/{encode_key(key)}",
             context=context_token(self.coordinator, read_result),
-            vector_clocks=_vector_clocks(read_result.clocks),
+            vector_clocks=_format_clocks(read_result.clocks),
             siblings=link_siblings(bucket, key, siblings) if len(siblings) > 1 else msgspec.UNSET,
         )
-        return answer(content)
+        return form_response(content)
 
-    async def _store(self, request: Request, expect: Literal["absent", "present"]) -> Answer:
+    async def _store_file(
+        self, request: Request, expect: Literal["absent", "present"]
+    ) -> HttpResponse:
         """Store the file of a form. `expect` says if the file must be new or must exist."""
         is_new = expect == "absent"
         with ExitStack() as scope:
             fields, upload = await read_upload_form(request, self.coordinator, scope)
-            bucket, key = bucket_and_key(fields)
+            bucket, key = require_bucket_and_key(fields)
             request.audit_note = AuditNote(target=f"{bucket}/{key}")
             await permissions_of(request).load_and_require("write", bucket, key)
             write_result = await self.coordinator.put(
                 bucket,
                 key,
                 upload,
-                context={} if is_new else await self._context(fields, bucket, key),
-                before_write=None if is_new else partial(self._context, fields, bucket, key),
+                context={} if is_new else await self._read_context(fields, bucket, key),
+                before_write=None if is_new else partial(self._read_context, fields, bucket, key),
                 options=_OPTIONS,
                 expect=expect,
-                condition=permissions_of(request).guard_of(bucket, key),
+                condition=permissions_of(request).write_guard(bucket, key),
                 attempt=read_attempt(request),
-                client_left=request.has_client_left,
+                client_left=request.check_client_left,
                 author=permissions_of(request).author(),
             )
-        clocks = _vector_clocks(write_result.clocks)
-        return answer(_Written("Success", host_of(write_result.coordinator), clocks))
+        clocks = _format_clocks(write_result.clocks)
+        return form_response(_Written("Success", host_of(write_result.coordinator), clocks))
 
-    async def _context(self, fields: Fields, bucket: str, key: str) -> Context | None:
+    async def _read_context(self, fields: Fields, bucket: str, key: str) -> Context | None:
         token = fields.get("context", b"").decode("latin-1")
         return await read_context(self.coordinator, token, bucket, key) if token else None
 
 
-def _vector_clocks(clocks: Mapping[str, Context]) -> dict[str, dict[str, int]]:
+def _format_clocks(clocks: Mapping[str, Context]) -> dict[str, dict[str, int]]:
     """Return each replica's vector clock, with abbreviated actor names."""
     names = short_names({actor for clock in clocks.values() for actor in clock})
     return {

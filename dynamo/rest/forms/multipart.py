@@ -1,6 +1,6 @@
 """Streaming parser for HTML forms (RFC 7578).
 
-`Form` yields parts in order, and the caller must read each before requesting the next. Backpressure
+`MultipartForm` yields parts in order, and the caller must read each before requesting the next. Backpressure
 keeps memory use constant for files of any size. The part count and text field size are limited.
 """
 
@@ -26,11 +26,11 @@ from dynamo.http.request import Request
 from dynamo.http.request_body import SMALL_READ, StreamingBody, read_all
 from dynamo.rest.digests import check_signed
 from dynamo.rest.parameters import WRITE_OPTIONS, read_pairs
-from dynamo.rest.write_headers import FILE, read_small, reject_unsupported_headers
+from dynamo.rest.write_headers import SUPPORTED_ON_PART, read_small_body, reject_unsupported_headers
 from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.memory_budget import MemoryLease
 
-OPTIONS = frozenset((*WRITE_OPTIONS, "version"))
+V1_OPTIONS = frozenset((*WRITE_OPTIONS, "version"))
 """Query parameters of `/v1`, which forms reject instead of silently ignoring."""
 PARTS_MAX = 32
 FIELD_BYTES_MAX = 20 * 1024
@@ -52,15 +52,15 @@ class FormPart:
     fields: dict[bytes, bytes]
     """The part's headers by lower-case name, without Content-Disposition, which names the part."""
 
-    _form: Form
+    _form: MultipartForm
 
     length: int | None = None
     """Always None, because a part's length is unknown until its closing boundary."""
-    _held: deque[bytes] = attrs.field(factory=deque, init=False)
+    _buffer: deque[bytes] = attrs.field(factory=deque, init=False)
     _ended: bool = attrs.field(default=False, init=False)
 
     async def read(self, size: int) -> bytes:
-        lease = await self._form.make_room(size)
+        lease = await self._form.reserve_memory(size)
         try:
             return await self._read(size)
         finally:
@@ -70,35 +70,35 @@ class FormPart:
     async def _read(self, size: int) -> bytes:
         pieces: list[bytes] = []
         while size:
-            if not self._held and not await self._more():
+            if not self._buffer and not await self._fill_buffer():
                 break
-            piece = self._held.popleft()
+            piece = self._buffer.popleft()
             if len(piece) > size:
-                self._held.appendleft(piece[size:])
+                self._buffer.appendleft(piece[size:])
                 piece = piece[:size]
             pieces.append(piece)
             size -= len(piece)
         return b"".join(pieces)
 
     async def skip(self) -> None:
-        self._held.clear()
-        while await self._more():
-            self._held.clear()
+        self._buffer.clear()
+        while await self._fill_buffer():
+            self._buffer.clear()
 
-    async def _more(self) -> bool:
+    async def _fill_buffer(self) -> bool:
         """Wait for more bytes of the part. Return False at its end."""
         if self._ended:
             return False
-        event = await self._form.event()
+        event = await self._form.next_event()
         if event is None:
             self._ended = True
             return False
         assert isinstance(event, bytes | bytearray)
-        self._held.append(bytes(event))
+        self._buffer.append(bytes(event))
         return True
 
 
-class Form:
+class MultipartForm:
     """The parts of one multipart body."""
 
     def __init__(
@@ -106,49 +106,49 @@ class Form:
         body: ByteSource,
         boundary: str,
         parts_max: int = PARTS_MAX,
-        supported: frozenset[bytes] = FILE,
-        signed_in: Mapping[bytes, bytes] = {},
+        supported: frozenset[bytes] = SUPPORTED_ON_PART,
+        request_headers: Mapping[bytes, bytes] = {},
     ) -> None:
         """`supported` lists the headers that a part may have (see `reject_unsupported_headers`).
 
-        If `signed_in` have a signed SHA-256, a mismatch fails the final read.
+        If `request_headers` have a signed SHA-256, a mismatch fails the final read.
         """
         self._body = body
-        self._checked = check_signed(body, signed_in)
+        self._checked_body = check_signed(body, request_headers)
         self._events: deque[MultipartSegment | bytes | None] = deque()
         self._finished = False
-        self._heeded = supported
+        self._supported = supported
         try:
             self._parser = PushMultipartParser(boundary, max_segment_count=parts_max)
         except MultipartError:
-            raise _bad() from None
+            raise _malformed_form_error() from None
 
-    async def make_room(self, size: int) -> MemoryLease | None:
+    async def reserve_memory(self, size: int) -> MemoryLease | None:
         """Reserve `size` bytes of the memory budget. Small or buffered reads need no lease."""
         if isinstance(self._body, StreamingBody) and size > SMALL_READ:
-            return await self._body.make_room(size)
+            return await self._body.reserve_memory(size)
         return None
 
     async def parts(self) -> AsyncIterator[FormPart]:
         """Yield the parts in order. Skip what the caller has not read of the previous one."""
-        while not await self._at_end():
-            segment = await self.event()
+        while not await self._read_until_event():
+            segment = await self.next_event()
             assert isinstance(segment, MultipartSegment)
-            part = FormPart(*_names_of(segment), _fields_of(segment), self)
-            reject_unsupported_headers(part.fields, self._heeded)
+            part = FormPart(*_parse_names(segment), _parse_headers(segment), self)
+            reject_unsupported_headers(part.fields, self._supported)
             yield part
             await part.skip()
 
-    async def event(self) -> MultipartSegment | bytes | None:
+    async def next_event(self) -> MultipartSegment | bytes | None:
         """Return the next event: the headers of a part, some of its bytes, or None at its end."""
-        if await self._at_end():
+        if await self._read_until_event():
             raise BadRequest("bad_form", "The form ended in the middle of a part.")
         return self._events.popleft()
 
-    async def _at_end(self) -> bool:
+    async def _read_until_event(self) -> bool:
         """Read until the parser has an event. Return True if the form has ended instead."""
         while not self._events and not self._finished:
-            data = await self._checked.read(_READ_BYTES)
+            data = await self._checked_body.read(_READ_BYTES)
             try:
                 if data:
                     self._events.extend(self._parser.parse(data))
@@ -159,7 +159,7 @@ class Form:
                 detail = "The form has too many parts, or a part has too many or too long headers."
                 raise BadRequest("bad_form", detail) from None
             except MultipartError:
-                raise _bad() from None
+                raise _malformed_form_error() from None
         return not self._events
 
 
@@ -184,12 +184,12 @@ async def read_fields(request: Request) -> dict[str, bytes]:
     fields: dict[str, bytes] = {}
     boundary = multipart_boundary(request)
     if boundary is not None:
-        form = Form(request.body, boundary, signed_in=request.head.fields)
+        form = MultipartForm(request.body, boundary, request_headers=request.head.fields)
         async for part in form.parts():
             if part.filename is None:
                 add_field(fields, part.name, await read_field(part))
         return fields
-    body = await read_small(request, URLENCODED_BYTES_MAX, "form")
+    body = await read_small_body(request, URLENCODED_BYTES_MAX, "form")
     content_type, _ = parse_options_header(request.header(b"content-type") or "")
     if body and content_type != "application/x-www-form-urlencoded":
         raise BadRequest(
@@ -216,14 +216,14 @@ def reject_v1_options(names: Iterable[str]) -> None:
     Other unknown names, such as a submit button's, are harmless.
     """
     for name in names:
-        if name in OPTIONS:
+        if name in V1_OPTIONS:
             raise BadRequest(
                 "bad_form",
                 f"The parameter {name!r} has no effect here. Only requests under `/v1` support it.",
             )
 
 
-def _names_of(segment: MultipartSegment) -> tuple[str, str | None]:
+def _parse_names(segment: MultipartSegment) -> tuple[str, str | None]:
     """Return the name of a part, and that of its file.
 
     RFC 7578 forbids `filename*=` and `name*=` (RFC 2231), so `multipart` ignores them. But urllib3
@@ -240,14 +240,14 @@ def _decode_option(value: str) -> str:
     return unquote(text, "latin-1" if (charset or "").lower() == "iso-8859-1" else "utf-8")
 
 
-def _fields_of(segment: MultipartSegment) -> dict[bytes, bytes]:
+def _parse_headers(segment: MultipartSegment) -> dict[bytes, bytes]:
     """Return a part's headers by lower-case name, without Content-Disposition."""
     fields = {name.lower().encode(): value.strip().encode() for name, value in segment.headerlist}
     fields.pop(b"content-disposition", None)
     return fields
 
 
-def _bad() -> BadRequest:
+def _malformed_form_error() -> BadRequest:
     return BadRequest(
         "bad_form",
         "The form is not valid multipart. It may be truncated, or its boundary may not match its "

@@ -6,13 +6,13 @@ from typing import Literal
 
 import attrs
 
-from dynamo.http.errors import JSON, Answer
+from dynamo.http.errors import JSON, HttpResponse
 from dynamo.http.request import Request
-from dynamo.http.route_description import Returned, describe
+from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.site import ApiRoutes
-from dynamo.kernel.hosts import by_host, host_of
+from dynamo.kernel.hosts import host_of, members_by_host
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.rest.forms.fields import answer
+from dynamo.rest.forms.fields import form_response
 
 _MEMBERS = {JSON.decode(): dict[str, Literal["Live", "Down"]]}
 
@@ -27,12 +27,12 @@ class StatusForm:
     @describe(
         "Forms",
         needs="any key",
-        answers={200: Returned(_MEMBERS, "The state of each node, by name.")},
+        responses={200: ResponseSpec(_MEMBERS, "The state of each node, by name.")},
     )
-    async def get_status(self, request: Request) -> Answer:
+    async def get_status(self, request: Request) -> HttpResponse:
         """List the nodes and whether they are up."""
         liveness = {member.name: member.liveness for member in self.view.members()}
         live_hosts = {host_of(name) for name in liveness if liveness[name] in ("alive", "suspect")}
-        return answer(
-            {host: "Live" if host in live_hosts else "Down" for host in by_host(liveness)}
+        return form_response(
+            {host: "Live" if host in live_hosts else "Down" for host in members_by_host(liveness)}
         )

@@ -17,10 +17,15 @@ from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.rest.digests import check_digests
-from dynamo.rest.forms.fields import Fields, bucket_and_key, missing, reject_v1_query
+from dynamo.rest.forms.fields import (
+    Fields,
+    missing_field_error,
+    reject_v1_query,
+    require_bucket_and_key,
+)
 from dynamo.rest.forms.multipart import (
-    Form,
     FormPart,
+    MultipartForm,
     add_field,
     multipart_boundary,
     read_field,
@@ -28,7 +33,12 @@ from dynamo.rest.forms.multipart import (
 )
 from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
 from dynamo.rest.permissions import permissions_of
-from dynamo.rest.write_headers import FORM, META_PREFIX, read_stored, reject_unsupported_headers
+from dynamo.rest.write_headers import (
+    META_PREFIX,
+    SUPPORTED_ON_FORM,
+    read_stored_headers,
+    reject_unsupported_headers,
+)
 from dynamo.runtime.byte_source import ByteSource
 
 
@@ -40,40 +50,40 @@ async def read_upload_form(
     Fields that follow a streamed file are added when it has been read. A staged file is kept until
     the end of `scope`.
     """
-    reject_unsupported_headers(request.head.fields, FORM)
+    reject_unsupported_headers(request.head.fields, SUPPORTED_ON_FORM)
     reject_v1_query(request)
     boundary = multipart_boundary(request)
     if boundary is None:
-        bucket_and_key(await read_fields(request))
-        raise missing("file")
+        require_bucket_and_key(await read_fields(request))
+        raise missing_field_error("file")
     request.foreground = True
-    form = Form(request.body, boundary, signed_in=request.head.fields)
+    form = MultipartForm(request.body, boundary, request_headers=request.head.fields)
     upload = None
     fields: dict[str, bytes] = {}
     async for part in form.parts():
         if part.filename is None or part.name != "file":
             await _add_plain_field(fields, part)
         elif upload is not None:
-            raise _two_files()
+            raise _second_file_error()
         elif not part.filename:
-            raise missing("file")
+            raise missing_field_error("file")
         elif isinstance(request.body, BufferedBody):
             # The whole form is in memory already, so staging the file would only cost time.
             body = BufferedBody(await part.read(request.body.length or 0))
-            upload = _upload(request, part, body)
+            upload = _build_upload(request, part, body)
         elif "name" in fields and "bucket" in fields:
-            return fields, _upload(request, part, _UntilFormEnds(part, form, fields))
+            return fields, _build_upload(request, part, _StreamedFile(part, form, fields))
         else:
-            upload = _upload(request, part, part)
-            _require_sender(request)
+            upload = _build_upload(request, part, part)
+            _authorize_staging(request)
             upload = await coordinator.stage(upload, scope)
     if upload is None:
-        bucket_and_key(fields)
-        raise missing("file")
+        require_bucket_and_key(fields)
+        raise missing_field_error("file")
     return fields, upload
 
 
-def _require_sender(request: Request) -> None:
+def _authorize_staging(request: Request) -> None:
     """Authorize staging a file, so that unauthorized uploads cannot fill the disk."""
     if not permissions_of(request).can_store():
         raise AccessDenied(
@@ -84,11 +94,11 @@ def _require_sender(request: Request) -> None:
 
 
 @attrs.define(eq=False)
-class _UntilFormEnds:
+class _StreamedFile:
     """A file's `ByteSource` whose final read parses the rest of the form, and fails if invalid."""
 
     part: FormPart
-    form: Form
+    form: MultipartForm
     fields: dict[str, bytes]
     length: None = None
 
@@ -97,7 +107,7 @@ class _UntilFormEnds:
         if len(data) < size:
             async for part in self.form.parts():
                 if part.name == "file" and part.filename is not None:
-                    raise _two_files()
+                    raise _second_file_error()
                 await _add_plain_field(self.fields, part)
         return data
 
@@ -110,7 +120,7 @@ async def _add_plain_field(fields: dict[str, bytes], part: FormPart) -> None:
         await part.skip()
 
 
-def _upload(request: Request, part: FormPart, body: ByteSource) -> Upload:
+def _build_upload(request: Request, part: FormPart, body: ByteSource) -> Upload:
     """Return the file with the metadata from its part's headers.
 
     The request's own headers describe the form, not the file, for example a browser's
@@ -123,9 +133,9 @@ def _upload(request: Request, part: FormPart, body: ByteSource) -> Upload:
         name: value for name, value in request.head.fields.items() if name.startswith(META_PREFIX)
     }
     body = check_digests(body, part.fields)
-    meta = read_stored({**meta_headers, **part.fields})
+    meta = read_stored_headers({**meta_headers, **part.fields})
     return Upload(body=body, content_type=content_type, meta=meta)
 
 
-def _two_files() -> BadRequest:
+def _second_file_error() -> BadRequest:
     return BadRequest("bad_form", "There is more than one file in the form.")

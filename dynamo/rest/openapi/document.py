@@ -14,18 +14,18 @@ from werkzeug.routing import Rule
 
 from dynamo import __version__
 from dynamo.errors import DynamoError, NoSuchBucket
-from dynamo.http.errors import JSON, PROBLEM, FailureJson, ProblemDocument, is_under_v1
+from dynamo.http.errors import JSON, PROBLEM_JSON, FailureJson, ProblemDocument, is_under_v1
 from dynamo.http.route_description import (
     Body,
-    Named,
-    Returned,
+    ParameterTypes,
+    ResponseSpec,
     RouteDescription,
     Tag,
-    about,
     description_of,
+    documented,
 )
-from dynamo.rest.object_response import UNTYPED
-from dynamo.rest.openapi.schemas import Schemas, for_clients
+from dynamo.rest.object_response import OCTET_STREAM
+from dynamo.rest.openapi.schemas import SchemaRegistry, format_docstring
 from dynamo.rest.parameters import BucketName, FileName
 
 INTRODUCTION = """A leaderless object store. Every node serves the whole API.
@@ -53,10 +53,10 @@ TAGS: dict[Tag, str] = {
 
 FILE_WRITES = ("create_file", "update_file", "put_object")
 BUCKET_DELETES = ("remove_bucket", "delete_bucket")
-MoreErrors = Mapping[type[DynamoError], Sequence[str]]
+ExtraErrors = Mapping[type[DynamoError], Sequence[str]]
 """Errors that features add to core routes, mapped to the names of the affected handlers."""
 
-_OF_ALL = {
+_COMMON_ERRORS = {
     400: "The request is not valid. `detail` says why.",
     403: "The credential is missing or invalid, or lacks the required permission.",
     414: "The path and the query are too long.",
@@ -66,25 +66,27 @@ _OF_ALL = {
     503: "Too few nodes responded, or this node is busy or not ready. Retry, or use another node.",
     507: "There is not enough free disk space.",
 }
-_OF_CHANGES = {
+_WRITE_ERRORS = {
     408: "The body did not arrive in time.",
     413: "The body or the metadata are too large.",
     415: "The body's media type or encoding is not supported.",
     501: "A header requests a feature that this route does not support.",
 }
-_OF_BROWSERS = {401: "The access key is missing or invalid. Browsers prompt for one."}
-_SHARED = _OF_ALL | _OF_CHANGES | _OF_BROWSERS
+_BROWSER_ERRORS = {401: "The access key is missing or invalid. Browsers prompt for one."}
+_SHARED_ERRORS = _COMMON_ERRORS | _WRITE_ERRORS | _BROWSER_ERRORS
 """Errors that many routes have, by status."""
 
-_ERROR_HEADERS: dict[int, Named] = {
-    401: {"WWW-Authenticate": about(str, "Asks for Basic credentials.")},
-    416: {"Content-Range": about(str, "`bytes */SIZE`")},
+_ERROR_HEADERS: dict[int, ParameterTypes] = {
+    401: {"WWW-Authenticate": documented(str, "Asks for Basic credentials.")},
+    416: {"Content-Range": documented(str, "`bytes */SIZE`")},
     503: {
-        "Retry-After": about(int, "Seconds to wait before retrying."),
-        "X-Dynamo-Outcome": about(str, "`rejected` if nothing was changed, otherwise `unknown`."),
+        "Retry-After": documented(int, "Seconds to wait before retrying."),
+        "X-Dynamo-Outcome": documented(
+            str, "`rejected` if nothing was changed, otherwise `unknown`."
+        ),
     },
 }
-_PATH = {"bucket": BucketName, "key": FileName}
+_PATH_TYPES = {"bucket": BucketName, "key": FileName}
 _VARIABLE = re.compile(r"<(?:\w+:)?(\w+)>")
 
 
@@ -99,21 +101,21 @@ class Security(Protocol):
 
 
 def build_document(
-    apps: Iterable[Klein], security: Security | None, extra_errors: MoreErrors
+    apps: Iterable[Klein], security: Security | None, extra_errors: ExtraErrors
 ) -> dict[str, Any]:
-    builder = _Builder(security)
+    builder = _OperationBuilder(security)
     paths = dict[str, dict[str, Any]]()
     for app in apps:
-        for rule in _in_order(app):
+        for rule in _sort_rules(app):
             errors = [error for error, names in extra_errors.items() if rule.endpoint in names]
-            operations = builder.operations(rule, app.endpoints[rule.endpoint], errors)
+            operations = builder.build_operations(rule, app.endpoints[rule.endpoint], errors)
             paths.setdefault(_VARIABLE.sub(r"{\1}", rule.rule), {}).update(operations)
     return {
         "openapi": "3.1.0",
         "info": {
             "title": "dynamo",
             "version": __version__,
-            "description": for_clients(INTRODUCTION),
+            "description": format_docstring(INTRODUCTION),
             "license": {"name": "MIT", "identifier": "MIT"},
         },
         "servers": [{"url": "/"}],
@@ -121,33 +123,33 @@ def build_document(
         "paths": paths,
         "components": {
             "schemas": builder.schemas.finish(),
-            "responses": dict(sorted(builder.shared.items())),
+            "responses": dict(sorted(builder.shared_responses.items())),
             "securitySchemes": security.schemes() if security else {},
         },
     }
 
 
-def _in_order(app: Klein) -> list[Rule]:
+def _sort_rules(app: Klein) -> list[Rule]:
     """Return an app's URL rules in definition order, which Werkzeug does not preserve."""
     endpoints = list(app.endpoints)
     return sorted(app.url_map.iter_rules(), key=lambda rule: endpoints.index(rule.endpoint))
 
 
-class _Builder:
+class _OperationBuilder:
     """Builds OpenAPI operations, and collects their shared components."""
 
     def __init__(self, security: Security | None) -> None:
         self._security = security
-        self.schemas = Schemas()
-        self.shared: dict[str, dict[str, Any]] = {}
+        self.schemas = SchemaRegistry()
+        self.shared_responses: dict[str, dict[str, Any]] = {}
 
-    def operations(
+    def build_operations(
         self, rule: Rule, handler: Callable[..., Any], extra_errors: Sequence[type[DynamoError]]
     ) -> Iterator[tuple[str, Any]]:
         """Yield (method, operation) for a URL rule. IDs after the first get a method suffix."""
         route = description_of(handler)
         route = attrs.evolve(route, errors=(*route.errors, *extra_errors))
-        summary, _, description = for_clients(handler.__doc__).partition("\n\n")
+        summary, _, description = format_docstring(handler.__doc__).partition("\n\n")
         methods = sorted(set(rule.methods or ()) - (set() if route.has_head else {"HEAD"}))
         for method in methods:
             name = rule.endpoint if method == methods[0] else f"{rule.endpoint}_by_{method.lower()}"
@@ -158,15 +160,15 @@ class _Builder:
                 if method == "HEAD"
                 else summary,
                 "description": "" if method == "HEAD" else description,
-                "parameters": list(self._parameters(rule, route)),
-                "requestBody": route.body and self._request_body(route.body),
-                "responses": self._responses(rule.rule, method, route),
+                "parameters": list(self._describe_parameters(rule, route)),
+                "requestBody": route.body and self._describe_request_body(route.body),
+                "responses": self._describe_responses(rule.rule, method, route),
             }
             security = self._security.requirements(route.needs) if self._security else []
-            yield method.lower(), {**_without_empty(operation), "security": security}
+            yield method.lower(), {**_omit_empty(operation), "security": security}
 
-    def _parameters(self, rule: Rule, route: RouteDescription) -> Iterator[dict[str, Any]]:
-        path_types = {**_PATH, **route.path}
+    def _describe_parameters(self, rule: Rule, route: RouteDescription) -> Iterator[dict[str, Any]]:
+        path_types = {**_PATH_TYPES, **route.path}
         variables = {name: path_types.get(name, str) for name in _VARIABLE.findall(rule.rule)}
         locations = {"path": variables, "query": route.query, "header": route.headers}
         for location, parameters in locations.items():
@@ -175,87 +177,93 @@ class _Builder:
                     "name": name,
                     "in": location,
                     "required": location == "path",
-                    **self._value(annotation),
+                    **self._describe_value(annotation),
                 }
 
-    def _value(self, annotation: Any) -> dict[str, Any]:
+    def _describe_value(self, annotation: Any) -> dict[str, Any]:
         """Return the schema and the description of a parameter or a header."""
         descriptions = [meta.description for meta in getattr(annotation, "__metadata__", ())]
-        fields = _without_empty({"description": next(filter(None, reversed(descriptions)), "")})
-        return {**fields, "schema": self.schemas.of(annotation)}
+        fields = _omit_empty({"description": next(filter(None, reversed(descriptions)), "")})
+        return {**fields, "schema": self.schemas.register(annotation)}
 
-    def _request_body(self, body: Body) -> dict[str, Any]:
+    def _describe_request_body(self, body: Body) -> dict[str, Any]:
         if isinstance(body, Mapping):
             # A file may be empty.
-            return {"required": UNTYPED not in body, "content": self._content(body)}
+            return {"required": OCTET_STREAM not in body, "content": self._describe_content(body)}
         # The body is optional if every field has a default.
         is_required = any(field.required for field in structs.fields(body))
-        content = {JSON.decode(): {"schema": self.schemas.of_request(body)}}
+        content = {JSON.decode(): {"schema": self.schemas.register_request(body)}}
         return {"required": is_required, "content": content}
 
-    def _content(self, body: Body) -> dict[str, Any]:
+    def _describe_content(self, body: Body) -> dict[str, Any]:
         body_types = body if isinstance(body, Mapping) else {JSON.decode(): body}
         return {
-            media_type: {"schema": self.schemas.of(body_type)}
+            media_type: {"schema": self.schemas.register(body_type)}
             for media_type, body_type in body_types.items()
         }
 
-    def _responses(self, path: str, method: str, route: RouteDescription) -> dict[str, Any]:
+    def _describe_responses(
+        self, path: str, method: str, route: RouteDescription
+    ) -> dict[str, Any]:
         is_problem = is_under_v1(path.encode())
-        body = {PROBLEM.decode(): ProblemDocument} if is_problem else FailureJson
-        common_errors = _OF_ALL | (_OF_BROWSERS if route.is_for_browsers else {})
-        common_errors |= {} if method in ("GET", "HEAD") else _OF_CHANGES
+        body = {PROBLEM_JSON.decode(): ProblemDocument} if is_problem else FailureJson
+        common_errors = _COMMON_ERRORS | (_BROWSER_ERRORS if route.is_for_browsers else {})
+        common_errors |= {} if method in ("GET", "HEAD") else _WRITE_ERRORS
         errors = (NoSuchBucket, *route.errors) if "<bucket>" in path else route.errors
         error_specs = {
-            status: Returned(body, description, _ERROR_HEADERS.get(status, {}))
-            for status, description in _explain(errors, common_errors).items()
+            status: ResponseSpec(body, description, _ERROR_HEADERS.get(status, {}))
+            for status, description in _describe_errors(errors, common_errors).items()
         }
         if method == "HEAD":
             error_specs = {
-                status: Returned(None, description) for status, description in common_errors.items()
+                status: ResponseSpec(None, description)
+                for status, description in common_errors.items()
             } | error_specs
         for status, headers in route.error_headers.items():
             error_specs[status] = attrs.evolve(error_specs[status], headers=headers)
         responses = {
-            status: self._response(status, response, has_body=method != "HEAD")
-            for status, response in {**error_specs, **route.answers}.items()
+            status: self._describe_response(status, response, has_body=method != "HEAD")
+            for status, response in {**error_specs, **route.responses}.items()
         }
         for status in common_errors.keys() - responses.keys():
-            responses[status] = self._shared_error(
+            responses[status] = self._link_shared_error(
                 status, body, "Problem" if is_problem else "Failure"
             )
         return {str(status): responses[status] for status in sorted(responses)}
 
-    def _shared_error(self, status: int, body: Body, prefix: str) -> dict[str, str]:
+    def _link_shared_error(self, status: int, body: Body, prefix: str) -> dict[str, str]:
         name = f"{prefix}{status}"
-        if name not in self.shared:
-            error = Returned(body, _SHARED[status], _ERROR_HEADERS.get(status, {}))
-            self.shared[name] = self._response(status, error)
+        if name not in self.shared_responses:
+            error = ResponseSpec(body, _SHARED_ERRORS[status], _ERROR_HEADERS.get(status, {}))
+            self.shared_responses[name] = self._describe_response(status, error)
         return {"$ref": f"#/components/responses/{name}"}
 
-    def _response(self, status: int, response: Returned, has_body: bool = True) -> dict[str, Any]:
+    def _describe_response(
+        self, status: int, response: ResponseSpec, has_body: bool = True
+    ) -> dict[str, Any]:
         body = response.body
-        description = response.text or (for_clients(body.__doc__) if isinstance(body, type) else "")
-        return _without_empty(
+        description = response.description or (
+            format_docstring(body.__doc__) if isinstance(body, type) else ""
+        )
+        return _omit_empty(
             {
                 "description": description or HTTPStatus(status).phrase,
                 "headers": {
-                    name: self._value(annotation) for name, annotation in response.headers.items()
+                    name: self._describe_value(annotation)
+                    for name, annotation in response.headers.items()
                 },
-                "content": has_body and body and self._content(body),
+                "content": has_body and body and self._describe_content(body),
             }
         )
 
 
-def _explain(
+def _describe_errors(
     errors: Iterable[type[DynamoError] | DynamoError], common_errors: Mapping[int, str]
 ) -> dict[int, str]:
     """Return a description for each HTTP status, listing its error codes."""
     summaries: dict[int, list[str]] = {}
     for error in errors:
-        summary = (
-            _name_and_meaning(error) if isinstance(error, type) else f"`{error.code}`: {error}"
-        )
+        summary = _summarize_error(error) if isinstance(error, type) else f"`{error.code}`: {error}"
         summaries.setdefault(error.http_status or 500, []).append(summary)
     return {
         status: "\n\n".join(filter(None, [common_errors.get(status), *summaries[status]]))
@@ -263,11 +271,11 @@ def _explain(
     }
 
 
-def _name_and_meaning(error: type[DynamoError]) -> str:
+def _summarize_error(error: type[DynamoError]) -> str:
     """Return an error's code and the first sentence of its docstring."""
-    meaning = re.split(r"\.(?:\s|$)", for_clients(error.__doc__))[0]
+    meaning = re.split(r"\.(?:\s|$)", format_docstring(error.__doc__))[0]
     return f"`{error.code}`: {meaning}." if meaning else f"`{error.code}`"
 
 
-def _without_empty(fields: Mapping[str, Any]) -> dict[str, Any]:
+def _omit_empty(fields: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value}

@@ -15,10 +15,10 @@ from msgspec import inspect as types
 
 Schema = dict[str, Any]
 
-REFERENCE = "#/components/schemas/"
+REF_PREFIX = "#/components/schemas/"
 
 _JSON_WORDS = {"None": "null", "True": "true", "False": "false"}
-_AS_TEXT = {
+_STRING_SCHEMAS = {
     "number": {"description": "The number in quotes.", "pattern": "[0-9]"},
     "boolean": {
         "description": "A boolean in quotes.",
@@ -28,56 +28,61 @@ _AS_TEXT = {
 }
 
 
-class Schemas:
+class SchemaRegistry:
     """The schemas of one document.
 
-    msgspec must see all types at once, so that each struct is defined once. Therefore `of` returns
+    msgspec must see all types at once, so that each struct is defined once. Therefore `register` returns
     an empty schema, which `finish` fills.
     """
 
     def __init__(self) -> None:
-        self._wanted: list[tuple[Any, Schema]] = []
-        self._read: list[Any] = []
+        self._placeholders: list[tuple[Any, Schema]] = []
+        self._request_types: list[Any] = []
 
-    def of(self, annotation: Any) -> Schema:
+    def register(self, annotation: Any) -> Schema:
         """Return the schema of a type. It is empty until `finish` is called."""
-        self._wanted.append((annotation, {}))
-        return self._wanted[-1][1]
+        self._placeholders.append((annotation, {}))
+        return self._placeholders[-1][1]
 
-    def of_request(self, annotation: Any) -> Schema:
-        """Return the schema of a JSON body that `read_json` reads, as `of` does."""
-        self._read.append(annotation)
-        return self.of(annotation)
+    def register_request(self, annotation: Any) -> Schema:
+        """Return the schema of a JSON body that `read_json` reads, as `register` does."""
+        self._request_types.append(annotation)
+        return self.register(annotation)
 
     def finish(self) -> dict[str, Schema]:
         """Fill all schemas, and return the structs to which they refer, by name."""
-        registered_types = [annotation for annotation, _ in self._wanted]
-        classes = _classes_in(registered_types)
+        registered_types = [annotation for annotation, _ in self._placeholders]
+        classes = _collect_classes(registered_types)
         schemas, components = msgspec.json.schema_components([*classes, *registered_types])
         keys = [reference["$ref"].rpartition("/")[2] for reference in schemas[: len(classes)]]
         names = dict(zip(keys, _public_names(classes), strict=True))
-        request_classes = set(_classes_in(self._read))
+        request_classes = set(_collect_classes(self._request_types))
         docstrings = _Docstrings()
         for cls, key in zip(classes, keys, strict=True):
             placeholder = components[key]
             placeholder["title"] = names[key]
-            _add_texts(placeholder, cls, docstrings)
+            _add_descriptions(placeholder, cls, docstrings)
             if cls in request_classes:
-                for field in _fields_of(cls):
-                    _allow_text(placeholder["properties"][field.encode_name], field.type)
-        for (_, placeholder), generated in zip(self._wanted, schemas[len(classes) :], strict=True):
-            placeholder.update(_tidy(generated, names))
-        return {names[key]: _tidy(components[key], names) for key in sorted(keys, key=names.get)}  # type: ignore[arg-type]
+                for field in _list_fields(cls):
+                    _allow_string(placeholder["properties"][field.encode_name], field.type)
+        for (_, placeholder), generated in zip(
+            self._placeholders, schemas[len(classes) :], strict=True
+        ):
+            placeholder.update(_normalize_schema(generated, names))
+        return {
+            names[key]: _normalize_schema(components[key], names)
+            for key in sorted(keys, key=names.get)
+        }  # type: ignore[arg-type]
 
 
-def for_clients(docstring: str | None) -> str:
+def format_docstring(docstring: str | None) -> str:
     """Unwrap a docstring's paragraphs, and convert None, True and False to JSON literals."""
     paragraphs = inspect.cleandoc(docstring or "").split("\n\n")
     text = "\n\n".join(re.sub(r"\s*\n(?!- )\s*", " ", paragraph) for paragraph in paragraphs)
     return re.sub(r"(?<![\w-])(None|True|False)\b", lambda word: _JSON_WORDS[word[0]], text)
 
 
-def _classes_in(root_types: list[Any]) -> list[type]:
+def _collect_classes(root_types: list[Any]) -> list[type]:
     """Return all structs and dataclasses reachable from these types."""
     classes: dict[type, None] = {}
     pending_types = list(types.multi_type_info(root_types))
@@ -109,19 +114,19 @@ def _public_names(classes: list[type]) -> list[str]:
     return names
 
 
-def _add_texts(schema: Schema, cls: type, docstrings: _Docstrings) -> None:
+def _add_descriptions(schema: Schema, cls: type, docstrings: _Docstrings) -> None:
     """Describe a class and its fields by their docstrings."""
     if "description" in schema:
-        schema["description"] = for_clients(schema["description"])
-    descriptions = docstrings.of_fields(cls)
-    for field in _fields_of(cls):
+        schema["description"] = format_docstring(schema["description"])
+    descriptions = docstrings.describe_fields(cls)
+    for field in _list_fields(cls):
         if field.name in descriptions:
-            schema["properties"][field.encode_name]["description"] = for_clients(
+            schema["properties"][field.encode_name]["description"] = format_docstring(
                 descriptions[field.name]
             )
 
 
-def _fields_of(cls: type) -> tuple[types.Field, ...]:
+def _list_fields(cls: type) -> tuple[types.Field, ...]:
     type_info = types.type_info(cls)
     assert isinstance(type_info, types.StructType | types.DataclassType)
     return type_info.fields
@@ -131,17 +136,17 @@ def _string_schema(type_info: types.Type) -> dict[str, str] | None:
     """Return the schema of the string form that `read_json` accepts for a type, if any."""
     match type_info:
         case types.Metadata(extra={"unit": _}):
-            return _AS_TEXT["unit"]
+            return _STRING_SCHEMAS["unit"]
         case types.Metadata(inner_type):
             return _string_schema(inner_type)
         case types.UnionType(choices):
             return next(filter(None, map(_string_schema, choices)), None)
         case types.IntType() | types.FloatType():
-            return _AS_TEXT["number"]
-    return _AS_TEXT["boolean"] if isinstance(type_info, types.BoolType) else None
+            return _STRING_SCHEMAS["number"]
+    return _STRING_SCHEMAS["boolean"] if isinstance(type_info, types.BoolType) else None
 
 
-def _allow_text(field: Schema, type_info: types.Type) -> None:
+def _allow_string(field: Schema, type_info: types.Type) -> None:
     """Extend a numeric or boolean field's schema to accept strings."""
     if (string_schema := _string_schema(type_info)) is None:
         return
@@ -151,15 +156,15 @@ def _allow_text(field: Schema, type_info: types.Type) -> None:
     field["anyOf"].append({"type": "string", **string_schema, "x-in-quotes": True})
 
 
-def _tidy(schema: Any, names: dict[str, str]) -> Any:
+def _normalize_schema(schema: Any, names: dict[str, str]) -> Any:
     """Rewrite `$ref`s to public names, and add the enum types that client generators need."""
     if isinstance(schema, list):
-        return [_tidy(element, names) for element in schema]
+        return [_normalize_schema(element, names) for element in schema]
     if not isinstance(schema, dict):
         return schema
-    normalized = {name: _tidy(value, names) for name, value in schema.items()}
+    normalized = {name: _normalize_schema(value, names) for name, value in schema.items()}
     if "$ref" in normalized:
-        normalized["$ref"] = REFERENCE + names[normalized["$ref"].rpartition("/")[2]]
+        normalized["$ref"] = REF_PREFIX + names[normalized["$ref"].rpartition("/")[2]]
     if isinstance(normalized.get("enum"), list) and all(
         isinstance(choice, str) for choice in normalized["enum"]
     ):
@@ -173,17 +178,21 @@ class _Docstrings:
     def __init__(self) -> None:
         self._sources: dict[str, str] = {}
 
-    def of_fields(self, cls: type) -> dict[str, str]:
+    def describe_fields(self, cls: type) -> dict[str, str]:
         """Return the docstrings of the fields of a class and of its bases, by name."""
         project_bases = [
             base for base in reversed(cls.__mro__) if base.__module__.startswith("dynamo.")
         ]
-        return {name: docstring for base in project_bases for name, docstring in self._read(base)}
+        return {
+            name: docstring for base in project_bases for name, docstring in self._parse_class(base)
+        }
 
-    def _read(self, cls: type) -> Iterator[tuple[str, str]]:
+    def _parse_class(self, cls: type) -> Iterator[tuple[str, str]]:
         # Parsing only the class is ten times faster than parsing its module.
         pattern = rf"^class {cls.__name__}\b.*?\n(?=[^\s)]|\Z)"
-        source_match = re.search(pattern, self._source(cls.__module__), re.MULTILINE | re.DOTALL)
+        source_match = re.search(
+            pattern, self._load_source(cls.__module__), re.MULTILINE | re.DOTALL
+        )
         for definition in ast.parse(source_match[0]).body if source_match else ():
             assert isinstance(definition, ast.ClassDef)
             for pair in pairwise(definition.body):
@@ -191,7 +200,7 @@ class _Docstrings:
                     case ast.AnnAssign(ast.Name(name)), ast.Expr(ast.Constant(str(docstring))):
                         yield name, docstring
 
-    def _source(self, module: str) -> str:
+    def _load_source(self, module: str) -> str:
         if module not in self._sources:
             try:
                 self._sources[module] = inspect.getsource(sys.modules[module])

@@ -9,10 +9,10 @@ import attrs
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from dynamo.errors import BadRequest, BucketExists, Replaced, SettingsFull, TooManyBuckets
-from dynamo.http.errors import Answer, json_answer
+from dynamo.errors import BadRequest, BucketExists, ResultReplaced, SettingsFull, TooManyBuckets
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, Returned, about, describe
+from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -22,26 +22,35 @@ from dynamo.kernel.model.formats.versions import has_versions
 from dynamo.kernel.model.names import decode_bucket
 from dynamo.rest.bucket_body import check_bucket_body
 from dynamo.rest.json_body import read_json
-from dynamo.rest.object_response import COORDINATOR, Headers, header_value
-from dynamo.rest.parameters import NO_PARAMETERS, RETRY, Copies, Moment, read_attempt, read_query
+from dynamo.rest.object_response import COORDINATOR_HEADER, Headers, header_value
+from dynamo.rest.parameters import (
+    IDEMPOTENCY_HEADER,
+    NO_PARAMETERS,
+    ReplicaCountParam,
+    Timestamp,
+    read_attempt,
+    read_query,
+)
 from dynamo.rest.permissions import permissions_of
 from dynamo.text.timestamps import timestamp
 from dynamo.text.values import SIZE
 
-_PURGE: Named = {"purge": about(bool, "Free the data immediately, so that it cannot be restored.")}
+_PURGE: ParameterTypes = {
+    "purge": documented(bool, "Free the data immediately, so that it cannot be restored.")
+}
 _Bytes = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1, description="a number of bytes"), SIZE]
 
 
 class _BucketChange(msgspec.Struct, forbid_unknown_fields=True):
     """The properties to change. Null resets one to its default; omitted ones are unchanged."""
 
-    n: Copies | UnsetType | None = UNSET
+    n: ReplicaCountParam | UnsetType | None = UNSET
     """The replication factor."""
 
-    r: Copies | Literal["quorum"] | UnsetType | None = UNSET
+    r: ReplicaCountParam | Literal["quorum"] | UnsetType | None = UNSET
     """The read quorum: replicas that must respond to a read."""
 
-    w: Copies | Literal["quorum"] | UnsetType | None = UNSET
+    w: ReplicaCountParam | Literal["quorum"] | UnsetType | None = UNSET
     """The write quorum: replicas that must acknowledge a write."""
 
     conflicts: Literal["siblings", "latest"] | UnsetType | None = UNSET
@@ -85,7 +94,7 @@ class _Bucket(msgspec.Struct):
     """A bucket. A property that is null has the cluster's default."""
 
     name: str
-    created: Moment
+    created: Timestamp
     n: int | None
     r: int | Literal["quorum"] | None
     w: int | Literal["quorum"] | None
@@ -122,35 +131,35 @@ class BucketsApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets", methods=["GET"])
-    @describe("Buckets", needs="any key", answers={200: _Buckets})
-    async def list_buckets(self, request: Request) -> Answer:
+    @describe("Buckets", needs="any key", responses={200: _Buckets})
+    async def list_buckets(self, request: Request) -> HttpResponse:
         """List the buckets."""
         read_query(request, NO_PARAMETERS)
         buckets = [
             bucket
             for bucket in await self.coordinator.list_buckets()
-            if permissions_of(request).sees(bucket)
+            if permissions_of(request).can_see(bucket)
         ]
-        totals = await self.coordinator.totals.of(buckets)
-        return json_answer(_Buckets([_counted_json(bucket, totals) for bucket in buckets]))
+        totals = await self.coordinator.totals.count(buckets)
+        return json_response(_Buckets([_counted_bucket_json(bucket, totals) for bucket in buckets]))
 
     @app.route("/v1/buckets/<bucket>", methods=["PUT"])
     @describe(
         "Buckets",
         needs="make bucket",
-        headers=RETRY,
+        headers=IDEMPOTENCY_HEADER,
         body=_BucketChange,
-        answers={
-            200: Returned(_Bucket, "The existing bucket was updated.", COORDINATOR),
-            201: Returned(_Bucket, "The bucket was created.", COORDINATOR),
+        responses={
+            200: ResponseSpec(_Bucket, "The existing bucket was updated.", COORDINATOR_HEADER),
+            201: ResponseSpec(_Bucket, "The bucket was created.", COORDINATOR_HEADER),
         },
-        errors=(TooManyBuckets, BucketExists, Replaced, SettingsFull),
+        errors=(TooManyBuckets, BucketExists, ResultReplaced, SettingsFull),
     )
-    async def put_bucket(self, request: Request, bucket: str) -> Answer:
+    async def put_bucket(self, request: Request, bucket: str) -> HttpResponse:
         """Create a bucket, or update the given properties."""
         name = decode_bucket(bucket)
         change = await read_json(
-            request, _BucketChange, code="bad_properties", what="bucket's properties"
+            request, _BucketChange, code="bad_properties", label="bucket's properties"
         )
         properties = change.apply_to(
             BucketProperties(owner=permissions_of(request).owner_of_new_bucket())
@@ -161,7 +170,7 @@ class BucketsApi:
         def check_client_left() -> bool:
             # Another client may have created the bucket since the first check.
             permissions_of(request).require_create_bucket(name)
-            return request.has_client_left()
+            return request.check_client_left()
 
         node, stored_bucket, is_new = await self.coordinator.put_bucket(
             name,
@@ -170,18 +179,20 @@ class BucketsApi:
             attempt=read_attempt(request),
             client_left=check_client_left,
         )
-        headers = _coordinated_by(node)
-        return json_answer(_bucket_json(stored_bucket), 201 if is_new else 200, headers)
+        headers = _coordinator_headers(node)
+        return json_response(_bucket_json(stored_bucket), 201 if is_new else 200, headers)
 
     @app.route("/v1/buckets/<bucket>", methods=["GET"])
-    @describe("Buckets", needs="see bucket", answers={200: _CountedBucket})
-    async def get_bucket(self, request: Request, bucket: str) -> Answer:
+    @describe("Buckets", needs="see bucket", responses={200: _CountedBucket})
+    async def get_bucket(self, request: Request, bucket: str) -> HttpResponse:
         """Get the properties and the size of a bucket."""
         name = decode_bucket(bucket)
         read_query(request, NO_PARAMETERS)
         stored_bucket = await self.coordinator.find_bucket(name)
-        return json_answer(
-            _counted_json(stored_bucket, await self.coordinator.totals.of([stored_bucket]))
+        return json_response(
+            _counted_bucket_json(
+                stored_bucket, await self.coordinator.totals.count([stored_bucket])
+            )
         )
 
     @app.route("/v1/buckets/<bucket>", methods=["DELETE"])
@@ -189,11 +200,11 @@ class BucketsApi:
         "Buckets",
         needs="DeleteBucket",
         query=_PURGE,
-        headers=RETRY,
-        answers={204: Returned(None, "The bucket was deleted.", COORDINATOR)},
-        errors=(Replaced,),
+        headers=IDEMPOTENCY_HEADER,
+        responses={204: ResponseSpec(None, "The bucket was deleted.", COORDINATOR_HEADER)},
+        errors=(ResultReplaced,),
     )
-    async def delete_bucket(self, request: Request, bucket: str) -> Answer:
+    async def delete_bucket(self, request: Request, bucket: str) -> HttpResponse:
         """Delete a bucket with all its files. It can be restored during the grace period."""
         name = decode_bucket(bucket)
         purge = read_query(request, _PURGE).get("purge", "false")
@@ -204,9 +215,9 @@ class BucketsApi:
             name,
             purge=purge == "true",
             attempt=read_attempt(request),
-            client_left=request.has_client_left,
+            client_left=request.check_client_left,
         )
-        return Answer(204, _coordinated_by(node))
+        return HttpResponse(204, _coordinator_headers(node))
 
 
 def _bucket_json(bucket: Bucket) -> _Bucket:
@@ -225,10 +236,10 @@ def _bucket_json(bucket: Bucket) -> _Bucket:
     )
 
 
-def _counted_json(bucket: Bucket, totals: Mapping[str, BucketTotal]) -> _CountedBucket:
+def _counted_bucket_json(bucket: Bucket, totals: Mapping[str, BucketTotal]) -> _CountedBucket:
     counts = attrs.asdict(totals[bucket.name]) if bucket.name in totals else {}
     return _CountedBucket(*msgspec.structs.astuple(_bucket_json(bucket)), **counts)
 
 
-def _coordinated_by(node: str) -> Headers:
+def _coordinator_headers(node: str) -> Headers:
     return [(b"X-Dynamo-Coordinator", header_value(host_of(node)))]

@@ -7,20 +7,28 @@ import re
 import attrs
 import msgspec
 
-from dynamo.errors import BadRequest, BucketExists, Replaced, SettingsFull, TooManyBuckets
-from dynamo.http.errors import Answer, json_answer
+from dynamo.errors import BadRequest, BucketExists, ResultReplaced, SettingsFull, TooManyBuckets
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, Returned, about, describe
+from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.buckets.deleted_buckets import NoSuchDeletedBucket
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import decode_bucket
 from dynamo.rest.bucket_body import check_bucket_body
-from dynamo.rest.parameters import NO_PARAMETERS, RETRY, Moment, read_attempt, read_query
+from dynamo.rest.parameters import (
+    IDEMPOTENCY_HEADER,
+    NO_PARAMETERS,
+    Timestamp,
+    read_attempt,
+    read_query,
+)
 from dynamo.text.timestamps import timestamp
 
-_ID: Named = {"id": about(int, "Selects one of several deleted buckets with this name.", ge=1)}
+_ID_PARAMETER: ParameterTypes = {
+    "id": documented(int, "Selects one of several deleted buckets with this name.", ge=1)
+}
 
 
 class _DeletedBucket(msgspec.Struct):
@@ -30,8 +38,8 @@ class _DeletedBucket(msgspec.Struct):
     id: int
     """Distinguishes deleted buckets with the same name."""
 
-    deleted: Moment
-    expires: Moment
+    deleted: Timestamp
+    expires: Timestamp
     """The end of the grace period. A shortage of space ends it earlier."""
 
     objects: int | None
@@ -53,14 +61,14 @@ class DeletedBucketsApi:
     app = ApiRoutes()
 
     @app.route("/v1/deleted-buckets", methods=["GET"])
-    @describe("Buckets", needs="admin", answers={200: _DeletedBuckets})
-    async def list_deleted_buckets(self, request: Request) -> Answer:
+    @describe("Buckets", needs="admin", responses={200: _DeletedBuckets})
+    async def list_deleted_buckets(self, request: Request) -> HttpResponse:
         """List the deleted buckets that can be restored."""
         read_query(request, NO_PARAMETERS)
         deleted_buckets = []
         buckets = self.coordinator.buckets
         for deleted in await self.coordinator.deleted_buckets.list_all():
-            total = (await self.coordinator.totals.of([deleted.bucket])).get(deleted.bucket.name)
+            total = (await self.coordinator.totals.count([deleted.bucket])).get(deleted.bucket.name)
             deleted_buckets.append(
                 _DeletedBucket(
                     name=deleted.bucket.name,
@@ -71,7 +79,7 @@ class DeletedBucketsApi:
                     bytes=None if total is None else total.bytes,
                 )
             )
-        return json_answer(
+        return json_response(
             _DeletedBuckets(deleted_buckets, buckets.grace_s if buckets.can_retain() else 0)
         )
 
@@ -79,42 +87,42 @@ class DeletedBucketsApi:
     @describe(
         "Buckets",
         needs="admin",
-        query=_ID,
-        headers=RETRY,
-        answers={204: Returned(None, "The bucket exists again.")},
-        errors=(NoSuchDeletedBucket, BucketExists, Replaced, TooManyBuckets, SettingsFull),
+        query=_ID_PARAMETER,
+        headers=IDEMPOTENCY_HEADER,
+        responses={204: ResponseSpec(None, "The bucket exists again.")},
+        errors=(NoSuchDeletedBucket, BucketExists, ResultReplaced, TooManyBuckets, SettingsFull),
     )
-    async def undelete_bucket(self, request: Request, bucket: str) -> Answer:
+    async def undelete_bucket(self, request: Request, bucket: str) -> HttpResponse:
         """Restore a deleted bucket with its files and settings, by default the latest."""
         await check_bucket_body(request, decode_bucket(bucket))
         await self.coordinator.deleted_buckets.undelete(
             decode_bucket(bucket),
             _read_id(request),
             attempt=read_attempt(request),
-            client_left=request.has_client_left,
+            client_left=request.check_client_left,
         )
-        return Answer(204, [])
+        return HttpResponse(204, [])
 
     # This is not a DELETE, which a file name with `..` in it could reach by accident.
     @app.route("/v1/deleted-buckets/<bucket>/purge", methods=["POST"])
     @describe(
         "Buckets",
         needs="admin",
-        query=_ID,
-        answers={204: Returned(None, "The data is being freed.")},
+        query=_ID_PARAMETER,
+        responses={204: ResponseSpec(None, "The data is being freed.")},
         errors=(NoSuchDeletedBucket,),
     )
-    async def purge_bucket(self, request: Request, bucket: str) -> Answer:
+    async def purge_bucket(self, request: Request, bucket: str) -> HttpResponse:
         """Free the data of a deleted bucket permanently, by default of all with this name."""
         await check_bucket_body(request, decode_bucket(bucket))
         await self.coordinator.deleted_buckets.purge(
-            decode_bucket(bucket), _read_id(request), client_left=request.has_client_left
+            decode_bucket(bucket), _read_id(request), client_left=request.check_client_left
         )
-        return Answer(204, [])
+        return HttpResponse(204, [])
 
 
 def _read_id(request: Request) -> int | None:
-    text = read_query(request, _ID).get("id")
+    text = read_query(request, _ID_PARAMETER).get("id")
     if text is not None and not re.fullmatch("[1-9][0-9]{0,8}", text):
         raise BadRequest("bad_parameter", "id must be a number from GET /v1/deleted-buckets.")
     return None if text is None else int(text)

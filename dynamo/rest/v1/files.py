@@ -7,10 +7,16 @@ from collections.abc import Mapping
 import attrs
 import msgspec
 
-from dynamo.errors import NoSuchFile, NoSuchVersion, PreconditionFailed, Replaced, TooManyVersions
-from dynamo.http.errors import Answer, answer_error, json_answer
+from dynamo.errors import (
+    NoSuchFile,
+    NoSuchVersion,
+    PreconditionFailed,
+    ResultReplaced,
+    TooManyVersions,
+)
+from dynamo.http.errors import HttpResponse, error_response, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, Returned, about, describe
+from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.formats.versions import is_delete_marker, is_id
@@ -19,23 +25,23 @@ from dynamo.kernel.model.record import Context, Version
 from dynamo.rest.conditional_requests import read_condition
 from dynamo.rest.contexts import context_token, read_context
 from dynamo.rest.object_response import (
-    FOUND,
-    NODES,
+    NODE_HEADERS,
+    OCTET_STREAM,
     READ_ERRORS,
     READ_HEADERS,
-    UNTYPED,
+    READ_RESULT_HEADERS,
     Binary,
     describe_content,
-    found_headers,
     header_value,
     node_headers,
-    serve_despite_replacement,
+    read_result_headers,
     serve_version,
+    serve_with_retries,
 )
 from dynamo.rest.parameters import (
+    ETAG_HEADER,
+    IDEMPOTENCY_HEADER,
     READ_OPTIONS,
-    RETRY,
-    VERSION_TAG,
     WRITE_OPTIONS,
     read_attempt,
     read_options,
@@ -43,7 +49,7 @@ from dynamo.rest.parameters import (
 )
 from dynamo.rest.permissions import permissions_of
 from dynamo.rest.siblings import (
-    MIXED,
+    MULTIPART_MIXED,
     SIBLING_COUNT,
     SiblingJson,
     is_multipart_preferred,
@@ -54,20 +60,20 @@ from dynamo.rest.siblings import (
 from dynamo.rest.v1.kept_attributes import PUT_PARAMETERS, keep_attributes
 from dynamo.rest.v1.listing import ListingApi
 from dynamo.rest.write_headers import (
-    CONTEXT,
     CONTEXT_HEADERS,
     FILE_HEADERS,
-    PUT,
+    SUPPORTED_ON_DELETE,
+    SUPPORTED_ON_PUT,
     read_upload,
     reject_unsupported_headers,
 )
 
-_GET_PARAMETERS: Named = {
-    "version": about(str, "The ID of a sibling or of an object version."),
+_GET_PARAMETERS: ParameterTypes = {
+    "version": documented(str, "The ID of a sibling or of an object version."),
     **READ_OPTIONS,
 }
-_WRITE_ERRORS = (Replaced, TooManyVersions, PreconditionFailed)
-_VERSION: Named = {"X-Dynamo-Version": about(str, "The id of this version.")}
+_WRITE_ERRORS = (ResultReplaced, TooManyVersions, PreconditionFailed)
+_VERSION: ParameterTypes = {"X-Dynamo-Version": documented(str, "The id of this version.")}
 
 
 class _StoredFile(msgspec.Struct):
@@ -97,12 +103,12 @@ class FilesApi:
         "Files",
         needs="write",
         query=PUT_PARAMETERS,
-        headers={**CONTEXT_HEADERS, **RETRY, **FILE_HEADERS},
-        body={UNTYPED: Binary},
-        answers={200: Returned(_StoredFile, headers={**VERSION_TAG, **NODES})},
+        headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER, **FILE_HEADERS},
+        body={OCTET_STREAM: Binary},
+        responses={200: ResponseSpec(_StoredFile, headers={**ETAG_HEADER, **NODE_HEADERS})},
         errors=(NoSuchFile, *_WRITE_ERRORS),
     )
-    async def put_object(self, request: Request, bucket: str, key: str) -> Answer:
+    async def put_object(self, request: Request, bucket: str, key: str) -> HttpResponse:
         """Store a file.
 
         Without a context or a precondition, the write replaces all siblings known to the
@@ -112,14 +118,14 @@ class FilesApi:
         object_key = decode_key(key)
         query = read_query(request, PUT_PARAMETERS)
         options = read_options(query)
-        reject_unsupported_headers(request.head.fields, PUT)
+        reject_unsupported_headers(request.head.fields, SUPPORTED_ON_PUT)
         upload = read_upload(request, self.coordinator.bodies.in_thread)
         request.foreground = True
         if "keep_attributes" in query:
             upload = await keep_attributes(
                 request, self.coordinator, bucket_name, object_key, upload, query
             )
-        context = await self._context(request, bucket_name, object_key)
+        context = await self._read_context(request, bucket_name, object_key)
         write_result = await self.coordinator.put(
             bucket_name,
             object_key,
@@ -128,33 +134,35 @@ class FilesApi:
             options=options,
             condition=await read_condition(request, bucket_name, object_key),
             attempt=read_attempt(request),
-            client_left=request.has_client_left,
+            client_left=request.check_client_left,
             author=permissions_of(request).author(),
         )
         version = write_result.version
         replica_headers = node_headers(write_result.coordinator, write_result.replicas)
         assert version is not None, "a put makes a version"
         headers = [(b"ETag", b'"%s"' % version.etag.encode()), *replica_headers]
-        return json_answer(_StoredFile(version.id, version.size, version.etag), 200, headers)
+        return json_response(_StoredFile(version.id, version.size, version.etag), 200, headers)
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["DELETE"])
     @describe(
         "Files",
         needs="DeleteObject",
         query=WRITE_OPTIONS,
-        headers={**CONTEXT_HEADERS, **RETRY},
-        answers={204: Returned(None, "The file was deleted, or did not exist.", NODES)},
+        headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER},
+        responses={
+            204: ResponseSpec(None, "The file was deleted, or did not exist.", NODE_HEADERS)
+        },
         errors=(NoSuchFile, *_WRITE_ERRORS),
     )
-    async def delete_object(self, request: Request, bucket: str, key: str) -> Answer:
+    async def delete_object(self, request: Request, bucket: str, key: str) -> HttpResponse:
         """Delete a file."""
         bucket_name = decode_bucket(bucket)
         object_key = decode_key(key)
         options = read_options(read_query(request, WRITE_OPTIONS))
-        reject_unsupported_headers(request.head.fields, CONTEXT)
+        reject_unsupported_headers(request.head.fields, SUPPORTED_ON_DELETE)
         request.foreground = True
-        context = await self._context(request, bucket_name, object_key)
-        with request.deleting(bucket_name, object_key):
+        context = await self._read_context(request, bucket_name, object_key)
+        with request.record_deletion(bucket_name, object_key):
             write_result = await self.coordinator.delete(
                 bucket_name,
                 object_key,
@@ -162,10 +170,12 @@ class FilesApi:
                 options=options,
                 condition=await read_condition(request, bucket_name, object_key),
                 attempt=read_attempt(request),
-                client_left=request.has_client_left,
+                client_left=request.check_client_left,
                 author=permissions_of(request).author(),
             )
-        return Answer(204, list(node_headers(write_result.coordinator, write_result.replicas)))
+        return HttpResponse(
+            204, list(node_headers(write_result.coordinator, write_result.replicas))
+        )
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["GET"])
     @describe(
@@ -173,19 +183,19 @@ class FilesApi:
         needs="read",
         query=_GET_PARAMETERS,
         headers=READ_HEADERS,
-        answers={
-            **describe_content({**_VERSION, **FOUND, **SIBLING_COUNT}),
-            300: Returned(
-                {"application/json": _Siblings, MIXED: Binary},
+        responses={
+            **describe_content({**_VERSION, **READ_RESULT_HEADERS, **SIBLING_COUNT}),
+            300: ResponseSpec(
+                {"application/json": _Siblings, MULTIPART_MIXED: Binary},
                 "The siblings, newest first. With `Accept: multipart/mixed`, their contents.",
-                {**FOUND, **SIBLING_COUNT},
+                {**READ_RESULT_HEADERS, **SIBLING_COUNT},
             ),
         },
         errors=(NoSuchFile, NoSuchVersion, *READ_ERRORS),
-        error_headers={404: FOUND},
+        error_headers={404: READ_RESULT_HEADERS},
         has_head=True,
     )
-    async def get_object(self, request: Request, bucket: str, key: str) -> Answer | None:
+    async def get_object(self, request: Request, bucket: str, key: str) -> HttpResponse | None:
         """Read a file.
 
         The 404 for a file that is missing or deleted has an `X-Dynamo-Context` too.
@@ -197,28 +207,28 @@ class FilesApi:
         object_key = decode_key(key)
         params = read_query(request, _GET_PARAMETERS)
         request.foreground = True
-        return await serve_despite_replacement(
-            lambda: self._answer(request, bucket_name, object_key, params)
+        return await serve_with_retries(
+            lambda: self._serve_file(request, bucket_name, object_key, params)
         )
 
-    async def _answer(
+    async def _serve_file(
         self, request: Request, bucket: str, key: str, params: Mapping[str, str]
-    ) -> Answer | None:
+    ) -> HttpResponse | None:
         version_id = params.get("version")
         if version_id is not None and is_id(version_id):
-            return await self._answer_old(request, bucket, key, params)
+            return await self._serve_old_version(request, bucket, key, params)
         options = msgspec.structs.replace(read_options(params), brief=True)
         read_result = await self.coordinator.get(bucket, key, options=options)
-        headers = found_headers(self.coordinator, read_result)
+        headers = read_result_headers(self.coordinator, read_result)
         siblings = read_result.record.siblings()
         if not siblings:
             # A deleted file still has a context, which the client can send with its next write.
-            not_found = answer_error(NoSuchFile(bucket, key), request.path)
-            return Answer(not_found.status, [*not_found.headers, *headers], not_found.body)
+            not_found = error_response(NoSuchFile(bucket, key), request.path)
+            return HttpResponse(not_found.status, [*not_found.headers, *headers], not_found.body)
         if len(siblings) > 1:
             headers += sibling_headers(len(siblings))
         if version_id is not None:
-            version = _pick(siblings, version_id)
+            version = _find_sibling(siblings, version_id)
         elif len(siblings) == 1:
             version = siblings[0]
         elif is_multipart_preferred(request):
@@ -226,19 +236,19 @@ class FilesApi:
             return None
         else:
             for sibling in siblings:
-                permissions_of(request).require_stored(bucket, key, sibling)
+                permissions_of(request).require_version_readable(bucket, key, sibling)
             context = context_token(self.coordinator, read_result)
-            return json_answer(_Siblings(list_siblings(siblings), context), 300, headers)
-        permissions_of(request).require_stored(bucket, key, version)
+            return json_response(_Siblings(list_siblings(siblings), context), 300, headers)
+        permissions_of(request).require_version_readable(bucket, key, version)
         headers.append((b"X-Dynamo-Version", header_value(version.id)))
-        content_type = version.content_type or UNTYPED
+        content_type = version.content_type or OCTET_STREAM
         return await serve_version(
             request, self.coordinator, read_result, version, content_type, headers
         )
 
-    async def _answer_old(
+    async def _serve_old_version(
         self, request: Request, bucket: str, key: str, params: Mapping[str, str]
-    ) -> Answer | None:
+    ) -> HttpResponse | None:
         """Serve a specific object version from a versioned bucket."""
         version_id = params["version"]
         options = msgspec.structs.replace(read_options(params), brief=True)
@@ -250,19 +260,19 @@ class FilesApi:
             raise NoSuchVersion(
                 f"The version {version_id!r} does not exist, or is a delete marker."
             )
-        permissions_of(request).require_stored(bucket, key, version)
+        permissions_of(request).require_version_readable(bucket, key, version)
         headers = [(b"X-Dynamo-Version", header_value(version_id))]
-        content_type = version.content_type or UNTYPED
+        content_type = version.content_type or OCTET_STREAM
         return await serve_version(
             request, self.coordinator, read_result, version, content_type, headers
         )
 
-    async def _context(self, request: Request, bucket: str, key: str) -> Context | None:
+    async def _read_context(self, request: Request, bucket: str, key: str) -> Context | None:
         token = request.header(b"x-dynamo-context")
         return None if token is None else await read_context(self.coordinator, token, bucket, key)
 
 
-def _pick(siblings: tuple[Version, ...], version_id: str) -> Version:
+def _find_sibling(siblings: tuple[Version, ...], version_id: str) -> Version:
     for version in siblings:
         if version.id == version_id:
             return version

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from dynamo.errors import BadRequest
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, about
+from dynamo.http.route_description import ParameterTypes, documented
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.documents import text_of
@@ -16,9 +16,9 @@ from dynamo.kernel.model.formats.metadata import KEY_META, TAGS_ATTRIBUTE
 from dynamo.rest.parameters import WRITE_OPTIONS, read_options
 from dynamo.rest.permissions import permissions_of
 
-PUT_PARAMETERS: Named = {
+PUT_PARAMETERS: ParameterTypes = {
     **WRITE_OPTIONS,
-    "keep_attributes": about(bool, "Keep the tags and the encryption of the existing file."),
+    "keep_attributes": documented(bool, "Keep the tags and the encryption of the existing file."),
 }
 
 

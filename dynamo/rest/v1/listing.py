@@ -7,18 +7,18 @@ from collections.abc import Sequence
 import attrs
 import msgspec
 
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import Named, about, describe
+from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ListEntry
 from dynamo.kernel.model.names import decode_bucket
 from dynamo.rest.parameters import (
     PAGE_LIMIT,
-    PREFIX,
+    PREFIX_PARAMETER,
     READ_OPTIONS,
-    Moment,
+    Timestamp,
     read_count,
     read_options,
     read_query,
@@ -27,10 +27,12 @@ from dynamo.text.timestamps import timestamp
 
 LIST_LIMIT_MAX = 1000
 
-_LIST_PARAMETERS: Named = {
-    **PREFIX,
-    "delimiter": about(str, "Groups names into common prefixes. Use `/` to list folders."),
-    "start_after": about(str, "List names after this one. Pass `next` from the previous page."),
+_LIST_PARAMETERS: ParameterTypes = {
+    **PREFIX_PARAMETER,
+    "delimiter": documented(str, "Groups names into common prefixes. Use `/` to list folders."),
+    "start_after": documented(
+        str, "List names after this one. Pass `next` from the previous page."
+    ),
     **PAGE_LIMIT,
     **READ_OPTIONS,
 }
@@ -42,7 +44,7 @@ class _ListedFile(msgspec.Struct, omit_defaults=True):
     key: str
     size: int
     etag: str
-    modified: Moment
+    modified: Timestamp
     unreadable: bool = False
     """True if none of the replicas that responded has the content."""
 
@@ -68,8 +70,8 @@ class ListingApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/objects", methods=["GET"])
-    @describe("Files", needs="list", query=_LIST_PARAMETERS, answers={200: _FilePage})
-    async def list_objects(self, request: Request, bucket: str) -> Answer:
+    @describe("Files", needs="list", query=_LIST_PARAMETERS, responses={200: _FilePage})
+    async def list_objects(self, request: Request, bucket: str) -> HttpResponse:
         """List the files of a bucket."""
         bucket_name = decode_bucket(bucket)
         params = read_query(request, _LIST_PARAMETERS)
@@ -83,11 +85,11 @@ class ListingApi:
             options=read_options(params),
             bounded=limit > 1,  # Clients use limit=1 to test whether any file exists.
         )
-        objects = [_listed_json(entry) for entry in page.objects]
-        return json_answer(_FilePage(objects, page.prefixes, page.next))
+        objects = [_entry_json(entry) for entry in page.objects]
+        return json_response(_FilePage(objects, page.prefixes, page.next))
 
 
-def _listed_json(entry: ListEntry) -> _ListedFile:
+def _entry_json(entry: ListEntry) -> _ListedFile:
     modified = timestamp(entry.modified_ms)
     is_unreadable = not entry.is_readable
     return _ListedFile(entry.key, entry.size, entry.etag, modified, is_unreadable, entry.versions)

@@ -8,13 +8,20 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.sim.clients import requests
-from dynamo.sim.clients.http_client import Ending, HttpClient, Response
-from dynamo.sim.world.history import FileId, History, Memory, ObservedRead, Outcomes, path
+from dynamo.sim.clients.http_client import CloseMode, HttpClient, Response
+from dynamo.sim.world.history import (
+    FileId,
+    History,
+    ObservedRead,
+    ReadContext,
+    RequestResult,
+    format_file_id,
+)
 from dynamo.sim.world.plan import Operation
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import API_PORT, S3_PORT, World
 
-PATIENCE_S = 12.0
+CLIENT_TIMEOUT_S = 12.0
 """Default client timeout; longer than a node's own request timeout."""
 
 
@@ -24,32 +31,32 @@ class SimulatedClient:
         self.history = history
         self._world = world
         reactor = Reactor(world.client_machine(f"c{number + 1}", number + 1))
-        self._caller = HttpClient(reactor)
+        self._http_client = HttpClient(reactor)
         self.now = world.schedule.seconds
-        self.memory: dict[FileId, Memory] = {}
+        self.cached_contexts: dict[FileId, ReadContext] = {}
 
-    def ask(
+    def send(
         self,
         node: str,
         request: bytes,
         port: int = API_PORT,
-        seconds: float = PATIENCE_S,
+        timeout_s: float = CLIENT_TIMEOUT_S,
         **options: Any,
     ) -> Deferred[Response]:
-        return self._caller.ask(
-            self._world.address(node, port), request, seconds=seconds, **options
+        return self._http_client.send(
+            self._world.address(node, port), request, timeout_s=timeout_s, **options
         )
 
     async def request(self, operation: Operation, request: bytes) -> Response:
         """Send a request and record its outcome. Retry a failure on the node `operation.again`."""
-        response = await self._request(operation, request)
+        response = await self._send_attempt(operation, request)
         if not operation.again or (response.status and response.status < 500):
             return response
         operation = attrs.evolve(operation, entry=operation.again, patience=0.0)
-        retry_response = await self._request(operation, requests.second_attempt(request))
+        retry_response = await self._send_attempt(operation, requests.second_attempt(request))
         disconnect = retry_response.farewell or response.farewell
         if disconnect is not None and disconnect is not response.farewell:
-            disconnect.earlier = response.farewell
+            disconnect.previous = response.farewell
         return attrs.evolve(
             retry_response,
             sent=retry_response.sent or response.sent,
@@ -57,23 +64,23 @@ class SimulatedClient:
             farewell=disconnect,
         )
 
-    async def _request(self, operation: Operation, request: bytes) -> Response:
+    async def _send_attempt(self, operation: Operation, request: bytes) -> Response:
         timeout = operation.options.get("timeout")
-        timeout_s = operation.patience or (float(timeout) + 2.0 if timeout else PATIENCE_S)
-        ending: Ending = "reset"
+        timeout_s = operation.patience or (float(timeout) + 2.0 if timeout else CLIENT_TIMEOUT_S)
+        ending: CloseMode = "reset"
         if operation.patience > 0.0:
             # Only requests with an `Idempotency-Key` may leave the first connection open.
-            endings: list[Ending] = (
+            endings: list[CloseMode] = (
                 ["close", "reset", "hold"] if operation.again else ["close", "reset"]
             )
             ending = endings[operation.number % len(endings)]
         started_at = self.now()
         port = S3_PORT if operation.kind == "delete_version" else API_PORT
         is_head = operation.kind == "head"
-        response = await self.ask(
+        response = await self.send(
             operation.entry, request, port, timeout_s, head=is_head, ending=ending
         )
-        outcome = Outcomes(
+        outcome = RequestResult(
             operation.kind,
             operation.entry,
             f"{operation.bucket}/{operation.key}",
@@ -81,26 +88,26 @@ class SimulatedClient:
             self.now(),
             response.status,
             response.failed,
-            operation.patience or (float(timeout) if timeout else PATIENCE_S),
+            operation.patience or (float(timeout) if timeout else CLIENT_TIMEOUT_S),
             response.body.decode("utf-8", "replace") if response.status >= 500 else "",
             response.stale,
             not operation.patience
             and operation.options.keys().isdisjoint(("n", "r", "w", "timeout")),
         )
-        self.history.watcher.ended(outcome)
+        self.history.observer.on_result(outcome)
         return response
 
-    async def on_object(
+    async def request_object(
         self, operation: Operation, method: bytes, *headers: tuple[bytes, bytes], **options: str
     ) -> Response:
         """Send a bodyless request for the operation's file."""
         options = operation.options | options
-        request = requests.on_object(method, *operation.file, options, list(headers))
+        request = requests.object_request(method, *operation.file, options, list(headers))
         return await self.request(operation, request)
 
     # Reading.
 
-    def saw(
+    def record_read(
         self,
         operation: Operation,
         started_at: float,
@@ -117,26 +124,27 @@ class SimulatedClient:
             self.now(),
             visible_ids,
             newest,
-            operation.count("r"),
+            operation.quorum_option("r"),
             operation.options.get("quorum"),
         )
         if context and not newest:
-            self.memory[operation.file] = Memory(context, visible_ids)
-        self.history.add(read)
+            self.cached_contexts[operation.file] = ReadContext(context, visible_ids)
+        self.history.add_read(read)
         return read
 
-    def named(self, operation: Operation, etag: str) -> str:
+    def identify_write(self, operation: Operation, etag: str) -> str:
         """Return the id of the write with this ETag, or report a violation and return ""."""
         write = self.history.by_etag.get(etag)
         if write is None or write.file != operation.file:
             origin = f"{write.id} of {write.file}" if write is not None else "unknown data"
-            self.wrong(
-                "I2", f"{operation.entry} showed {origin} (ETag {etag}) as {where(operation)}"
+            self.record_violation(
+                "I2",
+                f"{operation.entry} showed {origin} (ETag {etag}) as {operation_path(operation)}",
             )
             return ""
         return write.id
 
-    def whole(
+    def verify_body(
         self,
         operation: Operation,
         response: Response,
@@ -147,25 +155,25 @@ class SimulatedClient:
 
         `span` is the inclusive byte range of a range request.
         """
-        write_id = self.named(operation, etag)
+        write_id = self.identify_write(operation, etag)
         if not write_id:
             return frozenset()
         body = self.history.writes[write_id].body
         if span is not None:
             body = body[span[0] : span[1] + 1]
         if response.body != body:
-            self.wrong(
+            self.record_violation(
                 "I13",
                 f"{operation.entry} gave {len(response.body)} B that are not the {len(body)} B of "
-                f"{write_id} for {where(operation)}",
+                f"{write_id} for {operation_path(operation)}",
             )
         else:
-            self.history.watcher.held("I13")
+            self.history.observer.record_pass("I13")
         return frozenset((write_id,))
 
-    def wrong(self, invariant: str, message: str) -> None:
-        self.history.watcher.broken(invariant, message)
+    def record_violation(self, invariant: str, message: str) -> None:
+        self.history.observer.record_violation(invariant, message)
 
 
-def where(operation: Operation) -> str:
-    return path(operation.file)
+def operation_path(operation: Operation) -> str:
+    return format_file_id(operation.file)

@@ -18,18 +18,18 @@ from dynamo.sim.clients.client import SimulatedClient
 from dynamo.sim.clients.feed_readers import SimulatedReader
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.clients.operations import OPERATIONS, list_versions, read_key
-from dynamo.sim.clients.races import EXACT
+from dynamo.sim.clients.races import LINEARIZABLE_BUCKETS
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.world.history import FileId, History, ObservedRead, VersionListing
 from dynamo.sim.world.plan import Operation, Plan
 from dynamo.sim.world.world import World
 
-UNDER_WAY_MAX = 8
-TO_ONE_NODE_MAX = 3
-SETUP_S = 60.0
+IN_FLIGHT_MAX = 8
+IN_FLIGHT_PER_NODE_MAX = 3
+SETUP_TIMEOUT_S = 60.0
 
 
-class Clients:
+class WorkloadRunner:
     def __init__(self, world: World, plan: Plan, history: History) -> None:
         self._world = world
         self._plan = plan
@@ -38,19 +38,22 @@ class Clients:
             SimulatedReader(world, reader, number) for number, reader in enumerate(plan.readers)
         ]
 
-    def prepare(self) -> None:
+    def create_buckets(self) -> None:
         """Create the buckets, advancing virtual time. Raise `DynamoError` on timeout."""
-        deadline = self._world.schedule.now + SETUP_S
+        deadline = self._world.schedule.now + SETUP_TIMEOUT_S
         used_buckets = {operation.bucket for operation in self._plan.operations}
         used_buckets |= {reader.bucket for reader in self._plan.readers}
         linearizable_buckets = {
-            name: bucket for name, bucket in EXACT.items() if name in used_buckets
+            name: bucket for name, bucket in LINEARIZABLE_BUCKETS.items() if name in used_buckets
         }
         for name, properties in (
             BUCKETS | {n: b.properties for n, b in linearizable_buckets.items()}
         ).items():
             request = requests.put_bucket(name, properties)
-            while (response := self.answer(self._world.names[0], request)).status not in (200, 201):
+            while (response := self.send_and_wait(self._world.names[0], request)).status not in (
+                200,
+                201,
+            ):
                 if self._world.schedule.now > deadline:
                     raise DynamoError(f"Bucket {name} could not be created: {response}.")
                 self._world.run_for(0.5)
@@ -64,7 +67,7 @@ class Clients:
         change = coordinator.change_documents(bucket, lambda _: {VERSIONING: state})
         self._world.schedule.wait(change)
 
-    def begin(self) -> None:
+    def schedule_operations(self) -> None:
         """Schedule the plan's operations relative to the current time."""
         for operation in self._plan.operations:
             self._world.schedule.callLater(operation.at, self.perform, operation)
@@ -74,42 +77,46 @@ class Clients:
     def perform(self, operation: Operation) -> None:
         self._clients[operation.client % len(self._clients)].perform(operation)
 
-    def idle(self) -> bool:
-        return not any(client.busy for client in self._clients)
+    def is_idle(self) -> bool:
+        return not any(client.in_flight for client in self._clients)
 
-    def ask(self, node: str, request: bytes) -> Deferred[Response]:
+    def send(self, node: str, request: bytes) -> Deferred[Response]:
         """Send a request that is not in the plan, from the first client."""
-        return self._clients[0].ask(node, request)
+        return self._clients[0].send(node, request)
 
-    async def ask_reconnecting(self, node: str, request: bytes) -> Response:
+    async def send_reconnecting(self, node: str, request: bytes) -> Response:
         """Send an unplanned request, retrying once on a stale keep-alive connection."""
-        response = await self.ask(node, request)
-        return await self.ask(node, request) if response.stale else response
+        response = await self.send(node, request)
+        return await self.send(node, request) if response.stale else response
 
-    def answer(self, node: str, request: bytes) -> Response:
+    def send_and_wait(self, node: str, request: bytes) -> Response:
         """Send an unplanned request, and advance virtual time until it completes."""
-        return self._world.schedule.wait(self.ask_reconnecting(node, request))
+        return self._world.schedule.wait(self.send_reconnecting(node, request))
 
-    def complete(self, number: int, kind: str, node: str, file: FileId, of: int = 0) -> None:
+    def run_operation(
+        self, number: int, kind: str, node: str, file: FileId, repeated_number: int = 0
+    ) -> None:
         """Run an unplanned operation to completion, advancing virtual time."""
-        self.perform(_unplanned(kind, node, file, number, again=node, of=of))
+        self.perform(_unplanned_operation(kind, node, file, number, again=node, of=repeated_number))
         schedule = self._world.schedule
-        schedule.run_while(lambda: not self.idle(), schedule.now + 60.0)
+        schedule.run_while(lambda: not self.is_idle(), schedule.now + 60.0)
 
-    async def look(
+    async def read_siblings(
         self, node: str, file: FileId, options: dict[str, str]
     ) -> ObservedRead | Response:
         """Read all siblings of a key for the oracle. Return the response if it is an error."""
-        operation = _unplanned("get", node, file, options=options)
+        operation = _unplanned_operation("get", node, file, options=options)
         return await read_key(self._clients[0], operation, True)
 
     async def list_versions(self, node: str, file: FileId) -> VersionListing | None:
         """List a file's versions for the oracle. Return None after two failures."""
-        operation = _unplanned("versions", node, file, again=node)
+        operation = _unplanned_operation("versions", node, file, again=node)
         return await list_versions(self._clients[0], operation)
 
 
-def _unplanned(kind: str, node: str, file: FileId, number: int = 0, **fields: Any) -> Operation:
+def _unplanned_operation(
+    kind: str, node: str, file: FileId, number: int = 0, **fields: Any
+) -> Operation:
     bucket, key = file
     return Operation(
         number=number, at=0.0, client=0, kind=kind, entry=node, bucket=bucket, key=key, **fields
@@ -121,34 +128,37 @@ class PlannedClient(SimulatedClient):
 
     def __init__(self, world: World, history: History, number: int) -> None:
         super().__init__(world, history, number)
-        self.busy: Counter[str] = Counter()
+        self.in_flight: Counter[str] = Counter()
         """Operations in progress, by node."""
 
-        self._next: dict[int, list[Operation]] = {}
+        self._dependents: dict[int, list[Operation]] = {}
         """Blocked operations, by the number of the operation that they wait for."""
 
     def perform(self, operation: Operation) -> None:
         """Start an operation once its predecessor is done. Skip it at the concurrency limit."""
-        self._next.setdefault(operation.number, [])
-        if operation.after in self._next:
-            self._next[operation.after].append(operation)
+        self._dependents.setdefault(operation.number, [])
+        if operation.after in self._dependents:
+            self._dependents[operation.after].append(operation)
             return
         node = operation.entry
-        if self.busy[node] >= TO_ONE_NODE_MAX or self.busy.total() >= UNDER_WAY_MAX:
+        if (
+            self.in_flight[node] >= IN_FLIGHT_PER_NODE_MAX
+            or self.in_flight.total() >= IN_FLIGHT_MAX
+        ):
             self._start_dependents(operation)
             return
-        self.busy[node] += 1
+        self.in_flight[node] += 1
         deferred = Deferred.fromCoroutine(OPERATIONS[operation.kind](self, operation))
-        self._world.schedule.spawn(deferred.addBoth(self._over, operation))
+        self._world.schedule.spawn(deferred.addBoth(self._finish_operation, operation))
 
-    def _over(self, result: Any, operation: Operation) -> Any:
-        self.busy[operation.entry] -= 1
-        if not self.busy[operation.entry]:
-            del self.busy[operation.entry]
+    def _finish_operation(self, result: Any, operation: Operation) -> Any:
+        self.in_flight[operation.entry] -= 1
+        if not self.in_flight[operation.entry]:
+            del self.in_flight[operation.entry]
         self._start_dependents(operation)
         return result
 
     def _start_dependents(self, operation: Operation) -> None:
         """Start the operations that were blocked on the given operation."""
-        for dependent in self._next.pop(operation.number):
+        for dependent in self._dependents.pop(operation.number):
             self.perform(dependent)

@@ -9,45 +9,49 @@ from random import Random
 
 import attrs
 
-from dynamo.sim.clients.workload import BUCKETS, CHURN, REBORN
-from dynamo.sim.world.plan import Operation, Plan, Script, in_order
+from dynamo.sim.clients.workload import BUCKETS, CHURN_BUCKETS, RECREATED_BUCKET
+from dynamo.sim.world.plan import Operation, Plan, PlanBuilder, sort_operations
 
 CHUNK_BYTES = 401
 """Chunk size in erasure coding runs; just large enough that small bodies are stored inline."""
 
-LARGE = (CHUNK_BYTES, 6 * CHUNK_BYTES)
+LARGE_SIZES = (CHUNK_BYTES, 6 * CHUNK_BYTES)
 LARGE_SHARE = 0.25
 AGES_S = (0, 0, 1, 4)
 CODED_SHARE = 0.8
-CHANGES = (0, 0, 1, 2, 4)
+CHANGE_COUNTS = (0, 0, 1, 2, 4)
 OFF_SHARE = 0.3
-AGAIN = 6
+RECREATED_CHANGES = 6
 """Number of scheme changes for buckets that are repeatedly deleted and recreated."""
 
 
-def add(rng: Random, plan: Plan) -> Plan:
+def add_erasure_coding(rng: Random, plan: Plan) -> Plan:
     """Return the plan with more multi-chunk files, and with erasure coding operations."""
     names = [f"n{number}" for number in range(1, (plan.founders or plan.size) + 1)]
     first_number = max(operation.number for operation in plan.operations) + 1
-    script = Script(rng, names, plan.clients, first_number)
+    script = PlanBuilder(rng, names, plan.clients, first_number)
     for bucket in sorted({operation.bucket for operation in plan.operations}):
         is_single = bucket in BUCKETS and BUCKETS[bucket].n == 1
         if bucket and not is_single and rng.random() < CODED_SHARE:
             _draw_codes(script, bucket, plan)
-    resized_operations = [_resized(rng, operation) for operation in plan.operations]
-    operations = in_order((*resized_operations, *script.operations))
+    resized_operations = [_resize_operation(rng, operation) for operation in plan.operations]
+    operations = sort_operations((*resized_operations, *script.operations))
     return attrs.evolve(plan, operations=operations, chunk_bytes=CHUNK_BYTES)
 
 
-def _resized(rng: Random, operation: Operation) -> Operation:
+def _resize_operation(rng: Random, operation: Operation) -> Operation:
     if operation.size > CHUNK_BYTES or (operation.size and rng.random() < LARGE_SHARE):
-        return attrs.evolve(operation, size=rng.randint(*LARGE))
+        return attrs.evolve(operation, size=rng.randint(*LARGE_SIZES))
     return operation
 
 
-def _draw_codes(script: Script, bucket: str, plan: Plan) -> None:
+def _draw_codes(script: PlanBuilder, bucket: str, plan: Plan) -> None:
     rng = script.rng
-    change_count = AGAIN if bucket in (*CHURN, REBORN) else rng.choice(CHANGES)
+    change_count = (
+        RECREATED_CHANGES
+        if bucket in (*CHURN_BUCKETS, RECREATED_BUCKET)
+        else rng.choice(CHANGE_COUNTS)
+    )
     parity = rng.choice((1, 2)) if plan.size > 3 else 1
     for change_index, start_s in enumerate(
         (0.0, *(rng.uniform(0, plan.seconds - 1) for _ in range(change_count)))
@@ -56,7 +60,7 @@ def _draw_codes(script: Script, bucket: str, plan: Plan) -> None:
         script.add(
             round(start_s + rng.random(), 3),
             "set_code",
-            client=script.any_client(),
+            client=script.pick_client(),
             entry=rng.choice(script.names),
             bucket=bucket,
             options={"code": "off"} if change_index and rng.random() < OFF_SHARE else options,

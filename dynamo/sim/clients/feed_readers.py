@@ -10,9 +10,9 @@ from twisted.internet.task import deferLater
 
 from dynamo.features.feed.rules.changes import EVERYTHING
 from dynamo.sim.clients import requests
-from dynamo.sim.clients.client import PATIENCE_S
+from dynamo.sim.clients.client import CLIENT_TIMEOUT_S
 from dynamo.sim.clients.http_client import HttpClient, Response
-from dynamo.sim.clients.races import EXACT
+from dynamo.sim.clients.races import LINEARIZABLE_BUCKETS
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.world.plan import Operation, PlannedReader
 from dynamo.sim.world.reactor import Reactor
@@ -23,15 +23,19 @@ PAUSES_S = (1.0, 4.0, 4.0, 15.0, 1000.0)
 """Choices for the maximum polling delay. The last keeps a reader offline for most of the run."""
 
 LIMITS = (2, 5, 1000, 1000)
-FORGETS_SHARE = 0.1
+CRASH_SHARE = 0.1
 """Probability that a reader crashes after a page, before saving its position."""
 
 FIRST_MACHINE = 100
 
 
-def draw(rng: Random, operations: Sequence[Operation], seconds: float) -> tuple[PlannedReader, ...]:
+def draw_readers(
+    rng: Random, operations: Sequence[Operation], seconds: float
+) -> tuple[PlannedReader, ...]:
     """Generate a run's feed readers, favoring the buckets with the most operations."""
-    buckets = [o.bucket for o in operations if o.bucket in BUCKETS or o.bucket in EXACT]
+    buckets = [
+        o.bucket for o in operations if o.bucket in BUCKETS or o.bucket in LINEARIZABLE_BUCKETS
+    ]
     return tuple(
         PlannedReader(
             bucket=rng.choice(buckets),
@@ -64,9 +68,9 @@ class SimulatedReader:
         self.world = world
         self.planned = planned
         self.number = number
-        self.reports: list[ReceivedChange] = []
+        self.received_changes: list[ReceivedChange] = []
         """All received changes, in order of arrival."""
-        self.began: float | None = None
+        self.started_at: float | None = None
         """When the reader obtained its first feed position."""
         self.is_busy = False
         self._position = EVERYTHING if planned.wants_all else None
@@ -76,19 +80,19 @@ class SimulatedReader:
 
     def begin(self, seconds: float) -> None:
         """Follow the feed in the background for `seconds`."""
-        self.world.schedule.spawn(self._follow(self._clock.seconds() + seconds))
+        self.world.schedule.spawn(self._follow_feed(self._clock.seconds() + seconds))
 
-    async def _follow(self, deadline: float) -> None:
+    async def _follow_feed(self, deadline: float) -> None:
         rng = self._rng
         pause_s = self.planned.at
         while self._clock.seconds() + pause_s < deadline:
             await deferLater(self._clock, pause_s)  # type: ignore[arg-type]
             node = rng.choice(self.world.running() or self.world.names)
             wait_s = 0 if self._position is None else rng.choice((0, 0, 3))
-            await self.read(node, self.planned.limit, wait_s, rng.random() < FORGETS_SHARE)
-            pause_s = rng.uniform(0.0, 2.0 if self.began is None else self.planned.pause_s)
+            await self.read_page(node, self.planned.limit, wait_s, rng.random() < CRASH_SHARE)
+            pause_s = rng.uniform(0.0, 2.0 if self.started_at is None else self.planned.pause_s)
 
-    async def read(
+    async def read_page(
         self, node: str, limit: int, wait_s: float = 0, loses_position: bool = False
     ) -> bool | Response:
         """Read one page. Return whether it was the last, or the response if it is an error."""
@@ -97,15 +101,15 @@ class SimulatedReader:
         address = self.world.address(node)
         request = requests.get_changes(self.planned.bucket, options)
         self.is_busy = True
-        response = await self._http.ask(address, request, seconds=PATIENCE_S + wait_s)
+        response = await self._http.send(address, request, timeout_s=CLIENT_TIMEOUT_S + wait_s)
         self.is_busy = False
         if response.status != 200:
             return response
         page = msgspec.json.decode(response.body, type=_Page)
-        self.reports += page.changes
+        self.received_changes += page.changes
         # Always save the first position: restarting from "now" would skip changes.
-        if self.began is None or not loses_position:
+        if self.started_at is None or not loses_position:
             self._position = page.next
-        if self.began is None:
-            self.began = self._clock.seconds()
+        if self.started_at is None:
+            self.started_at = self._clock.seconds()
         return not page.more

@@ -18,17 +18,17 @@ from twisted.python.failure import Failure
 from dynamo.sim.world.history import Disconnect
 from dynamo.sim.world.reactor import Reactor
 
-LOOK_S = 0.25
-HELD_S = 30.0
+DISCONNECT_POLL_S = 0.25
+HOLD_OPEN_S = 30.0
 """How long a timed-out connection stays open if the client does not close it immediately."""
 
-Ending = Literal["reset", "close", "hold"]
-"""What to do with a timed-out connection: send RST, send FIN, or leave it open for `HELD_S`."""
+CloseMode = Literal["reset", "close", "hold"]
+"""What to do with a timed-out connection: send RST, send FIN, or leave it open for `HOLD_OPEN_S`."""
 
 IDLE_MAX = 4
 """Maximum number of idle connections per node."""
 
-Word = Literal["", "refused", "lost", "timeout"]
+TransportErrorName = Literal["", "refused", "lost", "timeout"]
 
 
 @attrs.frozen
@@ -43,7 +43,7 @@ class Response:
 
     body: bytes
 
-    failed: Word = ""
+    failed: TransportErrorName = ""
     """The transport error, or "" if a response arrived."""
 
     sent: bool = True
@@ -86,55 +86,55 @@ class HttpClient:
 
     def __init__(self, reactor: Reactor) -> None:
         self._reactor = reactor
-        self._idle: dict[tuple[str, int], list[_Connection]] = {}
+        self._idle_connections: dict[tuple[str, int], list[_Connection]] = {}
 
-    def ask(
+    def send(
         self,
         address: tuple[str, int],
         request: bytes,
         *,
         head: bool = False,
-        seconds: float,
-        ending: Ending = "reset",
+        timeout_s: float,
+        ending: CloseMode = "reset",
     ) -> Deferred[Response]:
         """Send `request` to an (IP, port) address. Errors are returned in the `Response`.
 
         With `head`, no body is expected. After a timeout of `seconds`, `ending` determines how the
         connection is closed.
         """
-        idle_connections = self._idle.setdefault(address, [])
+        idle_connections = self._idle_connections.setdefault(address, [])
         if idle_connections:
             connection = idle_connections.pop()
         else:
             connection = _Connection(self._reactor, idle_connections)
-            connection.connect(address, seconds)
+            connection.connect(address, timeout_s)
         pending_request = _PendingRequest(
-            request, head, ending, self._reactor.callLater(seconds, connection.give_up)
+            request, head, ending, self._reactor.callLater(timeout_s, connection.time_out)
         )
-        connection.carry(pending_request)
-        return pending_request.answer
+        connection.send_request(pending_request)
+        return pending_request.deferred
 
 
 @attrs.define(eq=False)
 class _PendingRequest:
     request: bytes
     head: bool
-    ending: Ending
+    ending: CloseMode
     timer: IDelayedCall
-    answer: Deferred[Response] = attrs.field(factory=Deferred)
+    deferred: Deferred[Response] = attrs.field(factory=Deferred)
 
 
-class _Factory(ClientFactory):
+class _ConnectionFactory(ClientFactory):
     noisy = False
 
     def __init__(self, connection: _Connection) -> None:
-        self._line = connection
+        self._connection = connection
 
     def buildProtocol(self, addr: Any) -> Protocol:
-        return self._line
+        return self._connection
 
     def clientConnectionFailed(self, connector: Any, reason: Failure) -> None:
-        self._line.not_made(reason)
+        self._connection.fail_connect(reason)
 
 
 class _Connection(Protocol):
@@ -144,98 +144,100 @@ class _Connection(Protocol):
 
     def __init__(self, reactor: Reactor, idle_connections: list[_Connection]) -> None:
         self._reactor = reactor
-        self._idle = idle_connections
-        self._asked: _PendingRequest | None = None
+        self._idle_connections = idle_connections
+        self._pending_request: _PendingRequest | None = None
         self._connector: Any = None
-        self._open = self._over = self._used = False
-        self._renew()
+        self._is_open = self._is_finished = self._is_reused = False
+        self._reset_parser()
 
     def connect(self, address: tuple[str, int], timeout_s: float) -> None:
-        self._connector = self._reactor.connectTCP(*address, _Factory(self), timeout_s + 1.0)
+        self._connector = self._reactor.connectTCP(
+            *address, _ConnectionFactory(self), timeout_s + 1.0
+        )
 
-    def carry(self, pending_request: _PendingRequest) -> None:
+    def send_request(self, pending_request: _PendingRequest) -> None:
         """Send a request as soon as the connection is open."""
-        self._asked = pending_request
-        if self._open:
+        self._pending_request = pending_request
+        if self._is_open:
             self.transport.write(pending_request.request)
 
-    def _answer(self, response: Response) -> None:
+    def _complete_request(self, response: Response) -> None:
         """Complete the pending request, if any."""
-        pending_request, self._asked = self._asked, None
+        pending_request, self._pending_request = self._pending_request, None
         if pending_request is not None:
             if pending_request.timer.active():
                 pending_request.timer.cancel()
-            pending_request.answer.callback(response)
+            pending_request.deferred.callback(response)
 
-    def give_up(self) -> None:
+    def time_out(self) -> None:
         """Time out the pending request and dispose of the connection."""
-        assert self._asked is not None
-        was_sent = self._open
-        self._over = True
-        ending = self._asked.ending
+        assert self._pending_request is not None
+        was_sent = self._is_open
+        self._is_finished = True
+        ending = self._pending_request.ending
         disconnect = Disconnect() if was_sent else None
-        if not self._open:
+        if not self._is_open:
             self._connector.stopConnecting()  # Also completes the request with a timeout.
         elif ending == "hold":
-            self._reactor.callLater(HELD_S, self._end, disconnect)
+            self._reactor.callLater(HOLD_OPEN_S, self._close_held, disconnect)
         elif ending == "close":
             self.transport.loseConnection()
         else:
             self.transport.abortConnection()
         if disconnect is not None and ending != "hold":
-            self._reactor.callLater(LOOK_S, self._poll_disconnect, disconnect)
-        self._answer(Response(0, {}, b"", "timeout", was_sent, farewell=disconnect))
+            self._reactor.callLater(DISCONNECT_POLL_S, self._poll_disconnect, disconnect)
+        self._complete_request(Response(0, {}, b"", "timeout", was_sent, farewell=disconnect))
 
-    def _end(self, disconnect: Disconnect) -> None:
+    def _close_held(self, disconnect: Disconnect) -> None:
         """Close a connection that was left open after a timeout."""
         self.transport.loseConnection()
         self._poll_disconnect(disconnect)
 
     def _poll_disconnect(self, disconnect: Disconnect) -> None:
         """Poll until the disconnect has reached the node, and record the time."""
-        if self.transport.out.queue:
-            self._reactor.callLater(LOOK_S, self._poll_disconnect, disconnect)
+        if self.transport.outbound.queue:
+            self._reactor.callLater(DISCONNECT_POLL_S, self._poll_disconnect, disconnect)
         else:
-            disconnect.at = self._reactor.seconds()
+            disconnect.arrived_at = self._reactor.seconds()
 
-    def not_made(self, reason: Failure) -> None:
+    def fail_connect(self, reason: Failure) -> None:
         """Fail the pending request after a connection error."""
-        self._over = True
+        self._is_finished = True
         is_refused = reason.check(ConnectionRefusedError) is not None
-        self._answer(Response(0, {}, b"", "refused" if is_refused else "timeout", False))
+        self._complete_request(Response(0, {}, b"", "refused" if is_refused else "timeout", False))
 
     # Called by the transport.
 
     def connectionMade(self) -> None:
-        self._open = True
-        if self._asked is not None:
-            self.transport.write(self._asked.request)
+        self._is_open = True
+        if self._pending_request is not None:
+            self.transport.write(self._pending_request.request)
 
     def dataReceived(self, data: bytes) -> None:
-        if self._over:
+        if self._is_finished:
             return
-        self._begun = True
+        self._has_response_data = True
         try:
             self._parser.feed_data(data)
         except HttpParserError:
-            self._break_off()
+            self._abort()
             return
-        if self._complete:
-            self._finish()
+        if self._is_complete:
+            self._finish_response()
 
     def connectionLost(self, reason: Failure = Failure(Exception())) -> None:  # noqa: B008
-        self._open = False
-        self._over = True
-        if self in self._idle:
-            self._idle.remove(self)
-        if self._asked is None:
+        self._is_open = False
+        self._is_finished = True
+        if self in self._idle_connections:
+            self._idle_connections.remove(self)
+        if self._pending_request is None:
             return
-        is_stale = self._used and not self._begun
+        is_stale = self._is_reused and not self._has_response_data
         if is_stale:
             # The node was probably restarted, so its other connections are dead too.
-            for connection in list(self._idle):
-                connection._break_off()
-        self._answer(Response(0, {}, b"", "lost", stale=is_stale))
+            for connection in list(self._idle_connections):
+                connection._abort()
+        self._complete_request(Response(0, {}, b"", "lost", stale=is_stale))
 
     # Called by the parser.
 
@@ -244,40 +246,40 @@ class _Connection(Protocol):
 
     def on_headers_complete(self) -> None:
         # The parser resets this flag at the end of the message.
-        self._keep = self._parser.should_keep_alive()
-        if self._asked is not None and self._asked.head:
-            self._complete = True
+        self._keep_alive = self._parser.should_keep_alive()
+        if self._pending_request is not None and self._pending_request.head:
+            self._is_complete = True
 
     def on_body(self, data: bytes) -> None:
         self._body.append(data)
 
     def on_message_complete(self) -> None:
-        self._complete = True
+        self._is_complete = True
 
-    def _renew(self) -> None:
+    def _reset_parser(self) -> None:
         self._parser = HttpResponseParser(self)
         self._headers: dict[bytes, bytes] = {}
         self._body: list[bytes] = []
-        self._complete = self._keep = self._begun = False
+        self._is_complete = self._keep_alive = self._has_response_data = False
 
-    def _finish(self) -> None:
-        if self._asked is None:
-            self._break_off()  # Unsolicited response.
+    def _finish_response(self) -> None:
+        if self._pending_request is None:
+            self._abort()  # Unsolicited response.
             return
         response = Response(self._parser.get_status_code(), self._headers, b"".join(self._body))
-        keep_alive = self._keep and len(self._idle) < IDLE_MAX
-        self._renew()
-        self._used = True
+        keep_alive = self._keep_alive and len(self._idle_connections) < IDLE_MAX
+        self._reset_parser()
+        self._is_reused = True
         if keep_alive:
-            self._idle.append(self)
+            self._idle_connections.append(self)
         else:
-            self._over = True
+            self._is_finished = True
             self.transport.loseConnection()
-        self._answer(response)
+        self._complete_request(response)
 
-    def _break_off(self) -> None:
-        self._over = True
-        if self in self._idle:
-            self._idle.remove(self)
+    def _abort(self) -> None:
+        self._is_finished = True
+        if self in self._idle_connections:
+            self._idle_connections.remove(self)
         self.transport.abortConnection()
-        self._answer(Response(0, {}, b"", "lost"))
+        self._complete_request(Response(0, {}, b"", "lost"))

@@ -6,92 +6,106 @@ from collections import Counter
 
 from dynamo.sim.world.history import (
     BucketChange,
+    HistoryObserver,
     Listing,
     ObservedRead,
-    Outcomes,
-    Watcher,
+    RequestResult,
     Write,
-    path,
+    format_file_id,
 )
 from dynamo.sim.world.tally import Tally
 from dynamo.sim.world.world import World
 
-KEY_SHOWN = 40
+TRACED_KEY_CHARS = 40
 
 
-class Observations(Watcher):
+class TracingWatcher(HistoryObserver):
     """Traces each history event, forwards it to `next`, and traces any resulting violations."""
 
-    def __init__(self, world: World, tally: Tally, next: Watcher) -> None:
+    def __init__(self, world: World, tally: Tally, next: HistoryObserver) -> None:
         self.counts: Counter[str] = Counter()
         """Requests by kind and result, such as "put 200" and "get timeout"."""
 
         self._world = world
         self._tally = tally
-        self._told = 0
+        self._traced_count = 0
         self._next = next
 
-    def wrote(self, write: Write) -> None:
-        payload = "delete" if write.deletes else f"{len(write.body)} B"
-        condition = "" if write.seen is None else f" having seen {_ids(write.seen)}"
-        if write.needs is not None:
-            condition = f" if it is {write.needs or 'absent'}"
+    def on_write(self, write: Write) -> None:
+        payload = "delete" if write.is_delete else f"{len(write.body)} B"
+        condition = (
+            ""
+            if write.covered_writes is None
+            else f" having seen {_format_ids(write.covered_writes)}"
+        )
+        if write.precondition is not None:
+            condition = f" if it is {write.precondition or 'absent'}"
         message = (
-            f"{write.id} ({payload}) to {path(write.file)} at {write.entry}{condition}: "
-            f"{write.outcome}"
+            f"{write.id} ({payload}) to {format_file_id(write.file)} at "
+            f"{write.coordinator}{condition}: {write.outcome}"
         )
-        self._tell(f"c{write.client + 1}", f"{message} {write.status or ''}", write.begun)
-        self._next.wrote(write)
-        self.trace_violations()
-
-    def read(self, read: ObservedRead) -> None:
-        message = f"reads {path(read.file)} at {read.entry}: {_ids(read.shown)}"
-        self._tell(
-            f"c{read.client + 1}", message + (" (newest)" if read.newest else ""), read.begun
+        self._trace_event(
+            f"c{write.client + 1}", f"{message} {write.status or ''}", write.started_at
         )
-        self._next.read(read)
+        self._next.on_write(write)
         self.trace_violations()
 
-    def listed(self, listing: Listing) -> None:
-        message = f"lists {listing.bucket} at {listing.entry}: {len(listing.entries)} keys"
-        self._tell("client", message, listing.begun)
-        self._next.listed(listing)
+    def on_read(self, read: ObservedRead) -> None:
+        message = (
+            f"reads {format_file_id(read.file)} at {read.coordinator}: "
+            f"{_format_ids(read.visible_writes)}"
+        )
+        self._trace_event(
+            f"c{read.client + 1}", message + (" (newest)" if read.newest else ""), read.started_at
+        )
+        self._next.on_read(read)
         self.trace_violations()
 
-    def changed(self, change: BucketChange) -> None:
-        action = "deletes" if change.deletes else "makes"
-        self._tell("client", f"{action} bucket {change.bucket}: {change.outcome}", change.begun)
-        self._next.changed(change)
+    def on_listing(self, listing: Listing) -> None:
+        message = f"lists {listing.bucket} at {listing.coordinator}: {len(listing.entries)} keys"
+        self._trace_event("client", message, listing.started_at)
+        self._next.on_listing(listing)
         self.trace_violations()
 
-    def ended(self, outcome: Outcomes) -> None:
-        result = outcome.word or str(outcome.status)
+    def on_bucket_change(self, change: BucketChange) -> None:
+        action = "deletes" if change.is_delete else "makes"
+        self._trace_event(
+            "client", f"{action} bucket {change.bucket}: {change.outcome}", change.started_at
+        )
+        self._next.on_bucket_change(change)
+        self.trace_violations()
+
+    def on_result(self, outcome: RequestResult) -> None:
+        result = outcome.transport_error or str(outcome.status)
         self.counts[f"{outcome.kind} {result}"] += 1
-        if outcome.word or outcome.status >= 400:
-            message = f"{outcome.kind} of {outcome.target[:KEY_SHOWN]} at {outcome.entry}: {result}"
-            self._tell("client", message, outcome.begun)
-        self._next.ended(outcome)
+        if outcome.transport_error or outcome.status >= 400:
+            message = (
+                f"{outcome.kind} of {outcome.target[:TRACED_KEY_CHARS]} at "
+                f"{outcome.coordinator}: {result}"
+            )
+            self._trace_event("client", message, outcome.started_at)
+        self._next.on_result(outcome)
         self.trace_violations()
 
-    def broken(self, invariant: str, message: str) -> None:
-        self._next.broken(invariant, message)
+    def record_violation(self, invariant: str, message: str) -> None:
+        self._next.record_violation(invariant, message)
         self.trace_violations()
 
-    def held(self, invariant: str) -> None:
-        self._next.held(invariant)
+    def record_pass(self, invariant: str) -> None:
+        self._next.record_pass(invariant)
 
     def trace_violations(self) -> None:
         """Trace the violations found since the last call."""
-        new_violations = self._tally.violations[self._told :]
-        self._told += len(new_violations)
+        new_violations = self._tally.violations[self._traced_count :]
+        self._traced_count += len(new_violations)
         for violation in new_violations:
-            self._world.trace.add("VIOLATED", f"{violation.invariant}: {violation.text}")
+            self._world.trace.add("VIOLATED", f"{violation.invariant}: {violation.message}")
 
-    def _tell(self, actor: str, message: str, started_at: float) -> None:
+    def _trace_event(self, actor: str, message: str, started_at: float) -> None:
         trace = self._world.trace
         if trace.on:
             trace.add(actor, f"{message}, after {self._world.schedule.now - started_at:.3f} s")
 
 
-def _ids(ids: frozenset[str]) -> str:
+def _format_ids(ids: frozenset[str]) -> str:
     return ", ".join(sorted(ids)) or "nothing"

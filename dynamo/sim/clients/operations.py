@@ -9,25 +9,25 @@ import attrs
 import msgspec
 
 from dynamo.sim.clients import requests
-from dynamo.sim.clients.client import SimulatedClient, where
+from dynamo.sim.clients.client import SimulatedClient, operation_path
 from dynamo.sim.clients.http_client import Response, request_bytes
-from dynamo.sim.clients.races import EXACT
+from dynamo.sim.clients.races import LINEARIZABLE_BUCKETS
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.world.history import (
     BucketChange,
     History,
     Listing,
-    Memory,
     ObservedRead,
-    Outcome,
-    Removal,
+    ReadContext,
     VersionListing,
+    VersionRemoval,
     Write,
-    body_of,
+    WriteOutcome,
+    make_body,
 )
 from dynamo.sim.world.plan import Operation
 
-PAGE = 7
+PAGE_SIZE = 7
 PAGES_MAX = 50
 DELIMITERS = ("", "", "/", "h", "k")
 """Choices for the listing delimiter. Letters yield small common prefixes that often become
@@ -40,85 +40,87 @@ async def read_key(
     """Read a key's siblings, also fetching their bodies if `with_bodies`. Return the response on
     error."""
     started_at = client.now()
-    response = await client.on_object(operation, b"GET")
+    response = await client.request_object(operation, b"GET")
     visible_ids: frozenset[str]
     if response.status == 200:
-        visible_ids = client.whole(operation, response, response.etag)
+        visible_ids = client.verify_body(operation, response, response.etag)
     elif response.status == 300:
         versions = msgspec.json.decode(response.body)["versions"]
-        write_ids = [client.named(operation, version["etag"]) for version in versions]
+        write_ids = [client.identify_write(operation, version["etag"]) for version in versions]
         known_ids = [write_id for write_id in write_ids if write_id]
         if len(set(known_ids)) < len(known_ids):
-            client.wrong(
-                "I11", f"{operation.entry} showed a write twice: {where(operation)} {write_ids}"
+            client.record_violation(
+                "I11",
+                f"{operation.entry} showed a write twice: {operation_path(operation)} {write_ids}",
             )
         visible_ids = frozenset(write_id for write_id in write_ids if write_id)
         for version in versions if with_bodies else ():
-            sibling = await client.on_object(operation, b"GET", version=version["id"])
+            sibling = await client.request_object(operation, b"GET", version=version["id"])
             if sibling.status == 200:  # It may have been replaced since it was listed.
-                client.whole(operation, sibling, version["etag"])
+                client.verify_body(operation, sibling, version["etag"])
     elif response.status == 404 and response.context:
         visible_ids = frozenset()
     else:
         return response
-    return client.saw(operation, started_at, visible_ids, response.context)
+    return client.record_read(operation, started_at, visible_ids, response.context)
 
 
-async def _get(client: SimulatedClient, operation: Operation) -> None:
+async def _get_object(client: SimulatedClient, operation: Operation) -> None:
     await read_key(client, operation, operation.number % 2 == 0)
 
 
-async def _head(client: SimulatedClient, operation: Operation) -> None:
+async def _head_object(client: SimulatedClient, operation: Operation) -> None:
     started_at = client.now()
-    response = await client.on_object(operation, b"HEAD")
+    response = await client.request_object(operation, b"HEAD")
     if response.status == 200:
-        write_id = client.named(operation, response.etag)
+        write_id = client.identify_write(operation, response.etag)
         size = response.header(b"content-length")
         if write_id and size != str(len(client.history.writes[write_id].body)):
-            client.wrong(
-                "I13", f"{operation.entry} reported {size} B for {write_id}, {where(operation)}"
+            client.record_violation(
+                "I13",
+                f"{operation.entry} reported {size} B for {write_id}, {operation_path(operation)}",
             )
-        client.saw(
+        client.record_read(
             operation, started_at, frozenset((write_id,) if write_id else ()), response.context
         )
     elif response.status == 404 and response.context:
-        client.saw(operation, started_at, frozenset(), response.context)
+        client.record_read(operation, started_at, frozenset(), response.context)
 
 
-async def _range(client: SimulatedClient, operation: Operation) -> None:
+async def _get_range(client: SimulatedClient, operation: Operation) -> None:
     first_byte = operation.number % 30
     last_byte = first_byte + operation.number % 50
-    response = await client.on_object(
+    response = await client.request_object(
         operation, b"GET", (b"Range", b"bytes=%d-%d" % (first_byte, last_byte))
     )
     if response.status == 206:
-        client.whole(operation, response, response.etag, (first_byte, last_byte))
+        client.verify_body(operation, response, response.etag, (first_byte, last_byte))
     elif response.status == 200:
-        client.whole(operation, response, response.etag)
+        client.verify_body(operation, response, response.etag)
 
 
-async def _open(client: SimulatedClient, operation: Operation) -> None:
+async def _download_file(client: SimulatedClient, operation: Operation) -> None:
     started_at = client.now()
     request = requests.get_file(operation.bucket, operation.key)
     response = await client.request(operation, request)
     if response.status == 200:
-        visible_ids = client.whole(operation, response, response.etag)
+        visible_ids = client.verify_body(operation, response, response.etag)
         has_siblings = bool(response.header(b"x-dynamo-siblings"))
-        client.saw(operation, started_at, visible_ids, response.context, has_siblings)
+        client.record_read(operation, started_at, visible_ids, response.context, has_siblings)
 
 
-async def _look(client: SimulatedClient, operation: Operation) -> None:
+async def _read_file_form(client: SimulatedClient, operation: Operation) -> None:
     fields = {"name": operation.key, "bucket": operation.bucket}
-    await client.request(operation, requests.fields(b"/read/file/", **fields))
+    await client.request(operation, requests.post_fields(b"/read/file/", **fields))
 
 
-async def _list(client: SimulatedClient, operation: Operation) -> None:
+async def _list_objects(client: SimulatedClient, operation: Operation) -> None:
     started_at = client.now()
     start_after = ""
     entries: list[tuple[str, str]] = []
     folders: list[str] = []
     delimiter = DELIMITERS[operation.number % len(DELIMITERS)]
-    limit = 1000 if operation.number % 2 else 2 if delimiter else PAGE
+    limit = 1000 if operation.number % 2 else 2 if delimiter else PAGE_SIZE
     for _ in range(PAGES_MAX):
         options = {**operation.options, "limit": str(limit)}
         if delimiter:
@@ -136,8 +138,8 @@ async def _list(client: SimulatedClient, operation: Operation) -> None:
             break
     else:
         return
-    quorum = operation.count("r"), operation.options.get("quorum")
-    client.history.watcher.listed(
+    quorum = operation.quorum_option("r"), operation.options.get("quorum")
+    client.history.observer.on_listing(
         Listing(
             operation.bucket,
             operation.entry,
@@ -151,24 +153,24 @@ async def _list(client: SimulatedClient, operation: Operation) -> None:
     )
 
 
-async def _buckets(client: SimulatedClient, operation: Operation) -> None:
+async def _list_buckets(client: SimulatedClient, operation: Operation) -> None:
     await client.request(operation, request_bytes(b"GET", b"/v1/buckets", []))
 
 
-async def _write(client: SimulatedClient, operation: Operation) -> None:
-    read_context: Memory | None = None
+async def _write_object(client: SimulatedClient, operation: Operation) -> None:
+    read_context: ReadContext | None = None
     if operation.kind == "create":
-        read_context = Memory("", frozenset())
+        read_context = ReadContext("", frozenset())
     elif operation.seen:
-        if operation.file not in client.memory:
+        if operation.file not in client.cached_contexts:
             await read_key(client, operation, False)
-        read_context = client.memory.get(operation.file)
+        read_context = client.cached_contexts.get(operation.file)
         if read_context is None:
             return  # The read failed, so the client has no context to send.
     await _send_write(client, operation, read_context)
 
 
-async def _write_if(client: SimulatedClient, operation: Operation) -> None:
+async def _write_conditionally(client: SimulatedClient, operation: Operation) -> None:
     """Send a conditional write. Use create-if-absent if no client has seen a version yet."""
     if operation.seen:
         await read_key(client, operation, False)
@@ -182,7 +184,7 @@ async def _write_if(client: SimulatedClient, operation: Operation) -> None:
 async def _send_write(
     client: SimulatedClient,
     operation: Operation,
-    read_context: Memory | None,
+    read_context: ReadContext | None,
     required_id: str | None = None,
 ) -> None:
     """Send a write with a cached causal context, or with the precondition `required_id`."""
@@ -194,35 +196,36 @@ async def _send_write(
         operation.entry,
         client.now(),
         is_delete,
-        None if read_context is None else read_context.seen,
+        None if read_context is None else read_context.covered_writes,
         "" if read_context is None else read_context.context,
-        operation.count("w"),
+        operation.quorum_option("w"),
         operation.options.get("quorum"),
-        b"" if is_delete else body_of(f"w{operation.number}", operation.size),
-        again=bool(operation.again),
-        needs=required_id,
+        b"" if is_delete else make_body(f"w{operation.number}", operation.size),
+        was_retried=bool(operation.again),
+        precondition=required_id,
     )
-    client.history.begin(write)
-    write.request = _write_request(client.history, operation, write)
+    client.history.begin_write(write)
+    write.request = _build_write_request(client.history, operation, write)
     response = await client.request(operation, write.request)
-    write.again = response.again
-    write.farewell = response.farewell
+    write.was_retried = response.again
+    write.disconnect = response.farewell
     if response.status == 200 and operation.kind == "put":
         stored_version = msgspec.json.decode(response.body)
         write.version = stored_version["id"]
         if stored_version["etag"] != write.etag:
-            client.wrong(
-                "I2", f"{write.id} was stored as {stored_version['etag']}, {where(operation)}"
+            client.record_violation(
+                "I2",
+                f"{write.id} was stored as {stored_version['etag']}, {operation_path(operation)}",
             )
     if operation.number % 4 or response.status == 400:
-        client.memory.pop(write.file, None)
+        client.cached_contexts.pop(write.file, None)
     # A failed precondition applies to all attempts of the request.
     is_denied = required_id is not None and response.status in (404, 412)
-    outcome = "refused" if is_denied else outcome_of(response)
-    client.history.end(write, client.now(), outcome, response.status)
+    outcome = "refused" if is_denied else classify_outcome(response)
+    client.history.end_write(write, client.now(), outcome, response.status)
 
 
-async def _repeat(client: SimulatedClient, operation: Operation) -> None:
+async def _resend_write(client: SimulatedClient, operation: Operation) -> None:
     """Resend an acknowledged write, as if its response had been lost (I24).
 
     `repeat_late` is outside the idempotency window, and counts as a new attempt.
@@ -231,21 +234,22 @@ async def _repeat(client: SimulatedClient, operation: Operation) -> None:
     if write is None or write.outcome != "acked":
         return
     if operation.kind == "repeat_late":
-        write.repeats += 1
+        write.resend_count += 1
     else:
-        write.is_recalled = True
+        write.is_idempotent_resend = True
     response = await client.request(operation, requests.second_attempt(write.request))
-    if write.tries > 1 or write.deletes or response.status not in (200, 409):
+    if write.attempt_count > 1 or write.is_delete or response.status not in (200, 409):
         return
     if (
         response.status == 200
         and (version_id := msgspec.json.decode(response.body)["id"]) != write.version
     ):
-        client.wrong(
-            "I24", f"{write.id} of {where(operation)} was {write.version}, then {version_id}"
+        client.record_violation(
+            "I24",
+            f"{write.id} of {operation_path(operation)} was {write.version}, then {version_id}",
         )
     else:
-        client.history.watcher.held("I24")
+        client.history.observer.record_pass("I24")
 
 
 async def list_versions(client: SimulatedClient, operation: Operation) -> VersionListing | None:
@@ -270,64 +274,66 @@ async def _delete_version(client: SimulatedClient, operation: Operation) -> None
     if listing is None or not listing.etags:
         return
     version_id, etag = list(listing.etags.items())[operation.number % len(listing.etags)]
-    removal = Removal(version_id, etag, client.now())
+    removal = VersionRemoval(version_id, etag, client.now())
     client.history.removals.setdefault(listing.file, []).append(removal)
     headers = [(b"Idempotency-Key", b"r%d" % operation.number)] if operation.again else []
     request = requests.delete_version(*listing.file, version_id, headers)
     response = await client.request(operation, request)
-    removal.ended = client.now()
-    removal.is_acked = outcome_of(response) == "acked"
+    removal.ended_at = client.now()
+    removal.is_acked = classify_outcome(response) == "acked"
 
 
-async def _conditional(client: SimulatedClient, operation: Operation) -> None:
+async def _write_unsupported_condition(client: SimulatedClient, operation: Operation) -> None:
     """Send a conditional write to a bucket that does not support it, expecting 501.
 
     The body is not added to the history, so storing it would be detected.
     """
     headers = [(b"If-None-Match", b"*") if operation.number % 2 else (b"If-Match", b'"x"')]
-    body = body_of(f"never{operation.number}", min(operation.size, 1000))
-    request = requests.on_object(b"PUT", *operation.file, {}, headers, body)
+    body = make_body(f"never{operation.number}", min(operation.size, 1000))
+    request = requests.object_request(b"PUT", *operation.file, {}, headers, body)
     response = await client.request(operation, request)
     if response.status == 501:
-        client.history.watcher.held("I14")
+        client.history.observer.record_pass("I14")
     elif 0 < response.status < 500 and (operation.bucket in BUCKETS or response.status != 404):
-        message = f"{operation.entry} answered a conditional write of {where(operation)}"
-        client.wrong("I14", f"{message} with {response.status}")
+        message = f"{operation.entry} answered a conditional write of {operation_path(operation)}"
+        client.record_violation("I14", f"{message} with {response.status}")
 
 
-async def _spoilt(client: SimulatedClient, operation: Operation) -> None:
+async def _write_bad_checksum(client: SimulatedClient, operation: Operation) -> None:
     """Send a write with a wrong Content-MD5, which nodes must reject."""
-    body = body_of(f"never{operation.number}", operation.size)
+    body = make_body(f"never{operation.number}", operation.size)
     headers = [(b"Content-MD5", b64encode(bytes(16)))]
-    request = requests.on_object(b"PUT", *operation.file, {}, headers, body)
+    request = requests.object_request(b"PUT", *operation.file, {}, headers, body)
     response = await client.request(operation, request)
     if 200 <= response.status < 300:
-        client.wrong("I2", f"{operation.entry} stored damaged bytes for {where(operation)}")
+        client.record_violation(
+            "I2", f"{operation.entry} stored damaged bytes for {operation_path(operation)}"
+        )
 
 
-async def _bucket(client: SimulatedClient, operation: Operation) -> None:
+async def _change_bucket(client: SimulatedClient, operation: Operation) -> None:
     started_at = client.now()
     name = operation.bucket
     if operation.kind == "bucket_put":
         request = requests.put_bucket(name, BUCKETS["plain"])
     else:
         path = b"/create/bucket/" if operation.kind == "bucket_create" else b"/delete/bucket/"
-        request = requests.fields(path, name=name)
+        request = requests.post_fields(path, name=name)
     client.history.begin_change(name)
     response = await client.request(operation, request)
     is_delete = operation.kind == "bucket_delete"
-    outcome = outcome_of(response)
+    outcome = classify_outcome(response)
     change = BucketChange(
-        name, is_delete, started_at, client.now(), outcome, farewell=response.farewell
+        name, is_delete, started_at, client.now(), outcome, disconnect=response.farewell
     )
-    client.history.change(change)
+    client.history.end_change(change)
 
 
-async def _set_code(client: SimulatedClient, operation: Operation) -> None:
+async def _set_erasure_code(client: SimulatedClient, operation: Operation) -> None:
     await client.request(operation, requests.put_code(operation.bucket, operation.options))
 
 
-def outcome_of(response: Response) -> Outcome:
+def classify_outcome(response: Response) -> WriteOutcome:
     """Classify a write as acknowledged, rejected or indeterminate from its response."""
     if 200 <= response.status < 300:
         return "acked"
@@ -339,58 +345,58 @@ def outcome_of(response: Response) -> Outcome:
     return "unknown"
 
 
-def _write_request(history: History, operation: Operation, write: Write) -> bytes:
+def _build_write_request(history: History, operation: Operation, write: Write) -> bytes:
     bucket = operation.bucket
     key = operation.key
     options = operation.options
     fields = {"bucket": bucket, "name": key}
     if operation.kind == "create":
-        return requests.form(b"/create/file/", write.body, **fields)
+        return requests.post_multipart(b"/create/file/", write.body, **fields)
     if operation.kind in ("update", "erase"):
         if write.context:
             fields["context"] = write.context
         if operation.kind == "erase":
-            return requests.fields(b"/delete/file/", **fields)
-        return requests.form(b"/update/file/", write.body, **fields)
+            return requests.post_fields(b"/delete/file/", **fields)
+        return requests.post_multipart(b"/update/file/", write.body, **fields)
     headers = [(b"X-Dynamo-Context", write.context.encode())] if write.context else []
-    if write.needs:
-        headers.append((b"If-Match", b'"%s"' % history.writes[write.needs].etag.encode()))
-    elif write.needs is not None:
+    if write.precondition:
+        headers.append((b"If-Match", b'"%s"' % history.writes[write.precondition].etag.encode()))
+    elif write.precondition is not None:
         headers.append((b"If-None-Match", b"*"))
-    if operation.again and bucket in EXACT and operation.number % 2:
+    if operation.again and bucket in LINEARIZABLE_BUCKETS and operation.number % 2:
         headers += [(b"amz-sdk-invocation-id", write.id.encode()), requests.FIRST_ATTEMPT]
     elif operation.again:
         headers.append((b"Idempotency-Key", write.id.encode()))
-    if write.deletes:
-        return requests.on_object(b"DELETE", bucket, key, options, headers)
+    if write.is_delete:
+        return requests.object_request(b"DELETE", bucket, key, options, headers)
     headers.append((b"X-Dynamo-Meta-id", write.id.encode()))
-    return requests.on_object(b"PUT", bucket, key, options, headers, write.body)
+    return requests.object_request(b"PUT", bucket, key, options, headers, write.body)
 
 
 OPERATIONS: dict[str, Any] = {
-    "create": _write,
-    "update": _write,
-    "erase": _write,
-    "put": _write,
-    "delete": _write,
-    "create_if": _write_if,
-    "replace_if": _write_if,
-    "delete_if": _write_if,
-    "repeat": _repeat,
-    "repeat_late": _repeat,
+    "create": _write_object,
+    "update": _write_object,
+    "erase": _write_object,
+    "put": _write_object,
+    "delete": _write_object,
+    "create_if": _write_conditionally,
+    "replace_if": _write_conditionally,
+    "delete_if": _write_conditionally,
+    "repeat": _resend_write,
+    "repeat_late": _resend_write,
     "versions": list_versions,
     "delete_version": _delete_version,
-    "look": _look,
-    "open": _open,
-    "get": _get,
-    "head": _head,
-    "range": _range,
-    "list": _list,
-    "buckets": _buckets,
-    "conditional": _conditional,
-    "spoilt": _spoilt,
-    "bucket_create": _bucket,
-    "bucket_put": _bucket,
-    "bucket_delete": _bucket,
-    "set_code": _set_code,
+    "look": _read_file_form,
+    "open": _download_file,
+    "get": _get_object,
+    "head": _head_object,
+    "range": _get_range,
+    "list": _list_objects,
+    "buckets": _list_buckets,
+    "conditional": _write_unsupported_condition,
+    "spoilt": _write_bad_checksum,
+    "bucket_create": _change_bucket,
+    "bucket_put": _change_bucket,
+    "bucket_delete": _change_bucket,
+    "set_code": _set_erasure_code,
 }

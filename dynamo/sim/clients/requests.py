@@ -12,8 +12,8 @@ from dynamo.kernel.model.names import encode_key, encode_segment
 from dynamo.sim.clients.http_client import request_bytes
 
 _BOUNDARY = b"simulated-form-boundary"
-_FORM = [(b"Content-Type", b"multipart/form-data; boundary=" + _BOUNDARY)]
-_FIELDS = [(b"Content-Type", b"application/x-www-form-urlencoded")]
+_MULTIPART_HEADERS = [(b"Content-Type", b"multipart/form-data; boundary=" + _BOUNDARY)]
+_URLENCODED_HEADERS = [(b"Content-Type", b"application/x-www-form-urlencoded")]
 
 Headers = list[tuple[bytes, bytes]]
 
@@ -26,12 +26,14 @@ def second_attempt(request: bytes) -> bytes:
     return request.replace(FIRST_ATTEMPT[1], b"attempt=2; max=2", 1)
 
 
-def fields(path: bytes, **form_fields: str) -> bytes:
+def post_fields(path: bytes, **form_fields: str) -> bytes:
     """Build a URL-encoded form POST."""
-    return request_bytes(b"POST", path, _FIELDS, urlencode(form_fields, quote_via=quote).encode())
+    return request_bytes(
+        b"POST", path, _URLENCODED_HEADERS, urlencode(form_fields, quote_via=quote).encode()
+    )
 
 
-def form(path: bytes, file: bytes, **form_fields: str) -> bytes:
+def post_multipart(path: bytes, file: bytes, **form_fields: str) -> bytes:
     """Build a multipart form POST, with the file as the last field."""
     parts = []
     for name, value in form_fields.items():
@@ -42,10 +44,10 @@ def form(path: bytes, file: bytes, **form_fields: str) -> bytes:
         b"Content-Type: application/octet-stream\r\n\r\n"
     )
     parts.append(file_head % _BOUNDARY + file + b"\r\n--" + _BOUNDARY + b"--\r\n")
-    return request_bytes(b"POST", path, _FORM, b"".join(parts))
+    return request_bytes(b"POST", path, _MULTIPART_HEADERS, b"".join(parts))
 
 
-def on_object(
+def object_request(
     method: bytes,
     bucket: str,
     key: str,
@@ -55,7 +57,7 @@ def on_object(
 ) -> bytes:
     """Return a request for one object in the resource-style API (`/v1`)."""
     path = f"/v1/buckets/{encode_segment(bucket)}/objects/{encode_key(key)}"
-    return request_bytes(method, _target(path, options), headers, body)
+    return request_bytes(method, _request_target(path, options), headers, body)
 
 
 def get_file(bucket: str, key: str) -> bytes:
@@ -66,7 +68,7 @@ def get_file(bucket: str, key: str) -> bytes:
 
 def get_page(bucket: str, options: Mapping[str, str]) -> bytes:
     path = f"/v1/buckets/{encode_segment(bucket)}/objects"
-    return request_bytes(b"GET", _target(path, options), [])
+    return request_bytes(b"GET", _request_target(path, options), [])
 
 
 def get_versions(bucket: str, key: str) -> bytes:
@@ -77,12 +79,12 @@ def get_versions(bucket: str, key: str) -> bytes:
 def delete_version(bucket: str, key: str, version_id: str, headers: Headers) -> bytes:
     """Build an S3 request that permanently deletes one object version."""
     path = f"/{encode_segment(bucket)}/{encode_key(key)}"
-    return request_bytes(b"DELETE", _target(path, {"versionId": version_id}), headers)
+    return request_bytes(b"DELETE", _request_target(path, {"versionId": version_id}), headers)
 
 
 def get_changes(bucket: str, options: Mapping[str, str]) -> bytes:
     path = f"/v1/buckets/{encode_segment(bucket)}/changes"
-    return request_bytes(b"GET", _target(path, options), [])
+    return request_bytes(b"GET", _request_target(path, options), [])
 
 
 def put_bucket(bucket: str, properties: BucketProperties) -> bytes:
@@ -99,5 +101,5 @@ def put_code(bucket: str, options: Mapping[str, str]) -> bytes:
     return request_bytes(b"PUT", path, [], msgspec.json.encode(settings | {"force": True}))
 
 
-def _target(path: str, options: Mapping[str, str]) -> bytes:
+def _request_target(path: str, options: Mapping[str, str]) -> bytes:
     return (f"{path}?{urlencode(options, quote_via=quote)}" if options else path).encode()

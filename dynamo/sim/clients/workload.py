@@ -14,11 +14,11 @@ from typing import Any
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.sim.faults.ring_changes import RING_KINDS
 from dynamo.sim.world.plan import (
-    LASTING_S,
+    UNTIL_END_S,
     Operation,
+    PlanBuilder,
     PlannedFault,
-    Script,
-    in_order,
+    sort_operations,
 )
 
 WEIGHTS = {
@@ -50,7 +50,7 @@ KINDS = tuple(WEIGHTS)
 carry a context if `Operation.seen`. Nodes must reject `conditional` and `spoilt` (bad checksum).
 """
 
-SIZED = ("create", "update", "put", "conditional", "spoilt")
+SIZED_KINDS = ("create", "update", "put", "conditional", "spoilt")
 
 BUCKETS: dict[str, BucketProperties] = {
     "plain": BucketProperties(),
@@ -62,54 +62,62 @@ BUCKETS: dict[str, BucketProperties] = {
 }
 """The buckets that exist before the first operation."""
 
-CHURN = ("churn", "é ~b")
+CHURN_BUCKETS = ("churn", "é ~b")
 """Buckets that are created and deleted during a run."""
 
-REBORN = "reborn"
+RECREATED_BUCKET = "reborn"
 """A bucket that some runs repeatedly delete while non-empty, and immediately recreate."""
 
-SHARES = {"plain": 30, "strict": 22, "fast": 12, "single": 8, "wide": 10, "latest": 14, "churn": 4}
+BUCKET_WEIGHTS = {
+    "plain": 30,
+    "strict": 22,
+    "fast": 12,
+    "single": 8,
+    "wide": 10,
+    "latest": 14,
+    "churn": 4,
+}
 """Bucket selection weights."""
 
-KNOWN = "c/"
+CAUSAL_PREFIX = "c/"
 """Prefix of the keys that never receive blind writes."""
 
-ODD = ("ü/☃", "a//b", "..", "%2e%2e/x", "q?a=b&c+d #", "k" * 600, " ", "a/b/c/")
-HOT = 3
-COLD = 5
-OFTEN = ("f/h0", f"{KNOWN}h1", f"{KNOWN}h2")
+ODD_KEYS = ("ü/☃", "a//b", "..", "%2e%2e/x", "q?a=b&c+d #", "k" * 600, " ", "a/b/c/")
+HOT_KEY_COUNT = 3
+COLD_KEY_COUNT = 5
+HOT_KEYS = ("f/h0", f"{CAUSAL_PREFIX}h1", f"{CAUSAL_PREFIX}h2")
 """The hot keys of every bucket except the last-write-wins bucket ("latest")."""
-COLD_KEYS = tuple(f"/k{number}" for number in range(COLD))
+COLD_KEYS = tuple(f"/k{number}" for number in range(COLD_KEY_COUNT))
 HOT_SHARE = 0.7
-AGAIN = 4
+RECREATED_KEYS = 4
 """Number of keys that are continually deleted and recreated."""
 
 LOSS_WRITES = 4
 CLOCK_WRITES = 3
 LATE_WRITES = 16
-APART_KEYS = f"{KNOWN}apart"
-OLD_WRITES = 4
+PARTITION_PREFIX = f"{CAUSAL_PREFIX}apart"
+STALE_CONTEXT_WRITES = 4
 LOSS_BUCKETS = ("wide", "wide", "plain")
-ALONE_READS = 12
-APART_WRITES = 8
-MOVING_KEYS = 10
-MOVES = 36
-MOVES_S = 10.0
+SINGLE_REPLICA_READS = 12
+PARTITION_WRITES = 8
+RING_CHANGE_KEYS = 10
+RING_CHANGE_REQUESTS = 36
+RING_CHANGE_S = 10.0
 OPTIONS_SHARE = 0.15
-SMALL = (24, 400)
-EDGES = (65_536, 65_537)
-LARGE = (70_000, 200_000)
-CHUNKS = (1_048_576, 1_100_000)
-TWINS = (1_048_600, 1_049_000)
-TWINS_SHARE = 0.35
+SMALL_SIZES = (24, 400)
+BOUNDARY_SIZES = (65_536, 65_537)
+LARGE_SIZES = (70_000, 200_000)
+MULTI_CHUNK_SIZES = (1_048_576, 1_100_000)
+SHARED_CHUNK_SIZES = (1_048_600, 1_049_000)
+SHARED_CHUNK_SHARE = 0.35
 
 
-def is_known(key: str) -> bool:
+def is_causal_key(key: str) -> bool:
     """Return whether every write to this key carries a context or is a create."""
-    return key.startswith(KNOWN)
+    return key.startswith(CAUSAL_PREFIX)
 
 
-def draw(
+def draw_workload(
     rng: Random,
     *,
     names: Sequence[str],
@@ -122,21 +130,21 @@ def draw(
 
     `members` is the minimum ring size during the run, or 0 for all nodes.
     """
-    script = _Drawing(rng, names, clients, members or len(names))
-    keys = {bucket: _keys(rng, bucket) for bucket in SHARES}
+    script = _WorkloadScript(rng, names, clients, members or len(names))
+    keys = {bucket: _draw_keys(rng, bucket) for bucket in BUCKET_WEIGHTS}
     for start_s in sorted(rng.uniform(0.0, seconds) for _ in range(int(seconds * rate * 0.9))):
-        script.operation(start_s, keys)
-    for number in range(AGAIN):
-        script.again(number, seconds)
+        script.add_random_operation(start_s, keys)
+    for number in range(RECREATED_KEYS):
+        script.add_recreate_cycles(number, seconds)
     # Drop operations past the end of the run, except the shared-chunk sequence below.
-    operations = in_order(script.operations, seconds)
+    operations = sort_operations(script.operations, seconds)
     count = len(script.operations)
-    if rng.random() < TWINS_SHARE:
-        script.twins(rng.uniform(0.0, seconds * 0.8))
-    return in_order((*operations, *script.operations[count:]))
+    if rng.random() < SHARED_CHUNK_SHARE:
+        script.add_shared_chunk_objects(rng.uniform(0.0, seconds * 0.8))
+    return sort_operations((*operations, *script.operations[count:]))
 
 
-def around(
+def draw_around_faults(
     rng: Random, faults: Sequence[PlannedFault], *, names: Sequence[str], clients: int, first: int
 ) -> tuple[Operation, ...]:
     """Generate operations, numbered from `first`, that target each of the `faults`.
@@ -149,60 +157,66 @@ def around(
     - Clock jump or restart: new writes must still supersede stored ones.
     - Ring change: read and write a strict-quorum bucket throughout.
     """
-    script = _Around(rng, names, clients, first)
+    script = _FaultTimedScript(rng, names, clients, first)
     for fault in faults:
         node = fault.targets[0]
         end_s = fault.at + fault.seconds
         other_nodes = [name for name in names if name not in fault.targets]
         if fault.kind in ("wipe", "roll_back"):
-            script.loss(fault, node)
+            script.add_around_disk_loss(fault, node)
         elif fault.kind == "record_flip":
-            script.reads(fault.at, 4.0, node)
-        elif fault.kind == "partition" and fault.seconds == LASTING_S:
-            script.late(fault.at, other_nodes)
+            script.add_hot_reads(fault.at, 4.0, node)
+        elif fault.kind == "partition" and fault.seconds == UNTIL_END_S:
+            script.add_final_writes(fault.at, other_nodes)
         elif fault.kind == "partition" and any(
-            _apart(fault, other_fault) for other_fault in faults
+            _ends_before_flip(fault, other_fault) for other_fault in faults
         ):
-            script.apart(fault, end_s, other_nodes)
+            script.add_around_partition(fault, end_s, other_nodes)
         elif fault.kind in RING_KINDS:
-            script.moves(fault.at)
+            script.add_around_ring_change(fault.at)
         elif fault.kind == "clock_jump":
             for _ in range(CLOCK_WRITES):
-                script.write(fault.at + rng.uniform(0.0, fault.seconds), node, "latest")
+                script.add_write(fault.at + rng.uniform(0.0, fault.seconds), node, "latest")
             # The node's timestamps may be too far ahead for its peers' hybrid logical clocks to
             # adopt.
             for _ in range(CLOCK_WRITES):
-                script.write(end_s + rng.uniform(0.1, 5.0), rng.choice(other_nodes), "latest")
+                script.add_write(end_s + rng.uniform(0.1, 5.0), rng.choice(other_nodes), "latest")
         elif fault.kind in ("kill", "stop", "power_cut"):
             for _ in range(CLOCK_WRITES):
-                script.write(end_s + rng.uniform(0.5, 5.0), node, "latest")
+                script.add_write(end_s + rng.uniform(0.5, 5.0), node, "latest")
     return tuple(script.operations)
 
 
-def lives(
+def draw_bucket_cycles(
     rng: Random, *, names: Sequence[str], clients: int, seconds: float, first: int
 ) -> tuple[Operation, ...]:
     """Generate cycles of bucket creation, writes and deletion, numbered from `first`.
 
     Objects of a deleted bucket must not appear in its successor.
     """
-    script = Script(rng, names, clients, first)
+    script = PlanBuilder(rng, names, clients, first)
     start_s = rng.uniform(0.0, 4.0)
     while start_s < seconds:
-        client = script.any_client()
+        client = script.pick_client()
         for kind in ("bucket_put", "put", "put", "bucket_delete", "bucket_put", "get", "get"):
             key = "" if kind.startswith("bucket_") else f"f/h{len(script.operations) % 2}"
             coordinator = rng.choice(names)
-            size = rng.randint(*SMALL) if kind == "put" else 0
+            size = rng.randint(*SMALL_SIZES) if kind == "put" else 0
             script.add(
-                start_s, kind, client=client, entry=coordinator, bucket=REBORN, key=key, size=size
+                start_s,
+                kind,
+                client=client,
+                entry=coordinator,
+                bucket=RECREATED_BUCKET,
+                key=key,
+                size=size,
             )
             start_s += rng.uniform(0.1, 0.4)
         start_s += rng.uniform(2.0, 8.0)
-    return in_order(script.operations, seconds)
+    return sort_operations(script.operations, seconds)
 
 
-def _apart(fault: PlannedFault, other_fault: PlannedFault) -> bool:
+def _ends_before_flip(fault: PlannedFault, other_fault: PlannedFault) -> bool:
     """Return whether a network partition ends just before a record is damaged on another node."""
     is_close = 0.0 < other_fault.at - fault.at - fault.seconds < 0.5
     return (
@@ -212,15 +226,17 @@ def _apart(fault: PlannedFault, other_fault: PlannedFault) -> bool:
     )
 
 
-class _Around(Script):
+class _FaultTimedScript(PlanBuilder):
     """Builds operations that are timed to coincide with faults."""
 
-    def write(
+    def add_write(
         self, start_s: float, coordinator: str, bucket: str, key: str = "f/h0", kind: str = ""
     ) -> None:
-        write_kind = kind or ("create" if is_known(key) else self.rng.choice(("create", "put")))
-        size = self.rng.randint(*SMALL)
-        self._do(
+        write_kind = kind or (
+            "create" if is_causal_key(key) else self.rng.choice(("create", "put"))
+        )
+        size = self.rng.randint(*SMALL_SIZES)
+        self._add_operation(
             start_s,
             write_kind,
             coordinator,
@@ -230,13 +246,13 @@ class _Around(Script):
             seen=write_kind in ("delete", "update"),
         )
 
-    def _do(
+    def _add_operation(
         self, start_s: float, kind: str, coordinator: str, bucket: str, key: str, **fields: Any
     ) -> None:
-        client = fields.pop("client") % self.clients if "client" in fields else self.any_client()
+        client = fields.pop("client") % self.clients if "client" in fields else self.pick_client()
         self.add(start_s, kind, client=client, entry=coordinator, bucket=bucket, key=key, **fields)
 
-    def loss(self, fault: PlannedFault, node: str) -> None:
+    def add_around_disk_loss(self, fault: PlannedFault, node: str) -> None:
         """Add requests to a node just before and just after it loses its disk."""
         rng = self.rng
         end_s = fault.at + fault.seconds
@@ -246,37 +262,39 @@ class _Around(Script):
             lost_s = fault.at
             span_s = 6.0
         for _ in range(LOSS_WRITES):
-            self.write(lost_s - rng.uniform(0.0, span_s), node, rng.choice(LOSS_BUCKETS))
+            self.add_write(lost_s - rng.uniform(0.0, span_s), node, rng.choice(LOSS_BUCKETS))
         for _ in range(2 * LOSS_WRITES):
-            self.write(end_s + rng.uniform(0.1, 5.0), node, rng.choice(LOSS_BUCKETS))
-        self.reads(end_s, 2.0, node)
-        for number in range(OLD_WRITES):
-            self.old(f"f/old{number}", lost_s, span_s, end_s, node)
+            self.add_write(end_s + rng.uniform(0.1, 5.0), node, rng.choice(LOSS_BUCKETS))
+        self.add_hot_reads(end_s, 2.0, node)
+        for number in range(STALE_CONTEXT_WRITES):
+            self.add_stale_context_write(f"f/old{number}", lost_s, span_s, end_s, node)
 
-    def old(self, key: str, lost_s: float, span_s: float, end_s: float, node: str) -> None:
+    def add_stale_context_write(
+        self, key: str, lost_s: float, span_s: float, end_s: float, node: str
+    ) -> None:
         """Write with a stale context through a node that has just lost its disk.
 
         The context does not reveal the dots that the node issued later, yet it must not reuse them.
         """
         rng = self.rng
-        client = self.any_client()
-        size = rng.randint(*SMALL)
-        self._do(lost_s - span_s - 0.5, "put", node, "wide", key, size=size)
-        self._do(lost_s - span_s - 0.2, "get", node, "wide", key, client=client)
+        client = self.pick_client()
+        size = rng.randint(*SMALL_SIZES)
+        self._add_operation(lost_s - span_s - 0.5, "put", node, "wide", key, size=size)
+        self._add_operation(lost_s - span_s - 0.2, "get", node, "wide", key, client=client)
         for fraction in (0.3, 0.6):
-            self._do(
+            self._add_operation(
                 lost_s - fraction * span_s, "put", node, "wide", key, size=size, client=client + 1
             )
         start_s = end_s + rng.uniform(0.05, 1.0)
-        self._do(start_s, "put", node, "wide", key, size=size, seen=True, client=client)
+        self._add_operation(start_s, "put", node, "wide", key, size=size, seen=True, client=client)
 
-    def reads(self, start_s: float, span_s: float, coordinator: str) -> None:
+    def add_hot_reads(self, start_s: float, span_s: float, coordinator: str) -> None:
         """Read hot keys with R=1."""
         rng = self.rng
-        for _ in range(ALONE_READS):
+        for _ in range(SINGLE_REPLICA_READS):
             bucket = rng.choice(("plain", "strict", "fast", "wide"))
-            key = rng.choice(OFTEN)
-            self._do(
+            key = rng.choice(HOT_KEYS)
+            self._add_operation(
                 start_s + rng.uniform(0.0, span_s),
                 "get",
                 coordinator,
@@ -285,89 +303,106 @@ class _Around(Script):
                 options={"r": "1"},
             )
 
-    def late(self, start_s: float, other_nodes: Sequence[str]) -> None:
+    def add_final_writes(self, start_s: float, other_nodes: Sequence[str]) -> None:
         """Create, overwrite and delete keys during a partition that lasts until the end."""
         rng = self.rng
         for number in range(LATE_WRITES):
             bucket = rng.choice(("plain", "plain", "wide"))
-            key = f"{KNOWN}late{number}"
+            key = f"{CAUSAL_PREFIX}late{number}"
             due_s = start_s + rng.uniform(1.0, 8.0)
             kind = "create"
             if number % 2:
-                self.write(start_s - rng.uniform(2.0, 8.0), rng.choice(self.names), bucket, key)
+                self.add_write(start_s - rng.uniform(2.0, 8.0), rng.choice(self.names), bucket, key)
                 kind = rng.choice(("update", "delete"))
-            self.write(due_s, rng.choice(other_nodes), bucket, key, kind)
+            self.add_write(due_s, rng.choice(other_nodes), bucket, key, kind)
 
-    def moves(self, start_s: float) -> None:
+    def add_around_ring_change(self, start_s: float) -> None:
         """Write and read keys of a strict bucket while the ring changes."""
         rng = self.rng
-        for number in range(MOVES):
-            key = f"{KNOWN}moves{rng.randrange(MOVING_KEYS)}"
-            due_s = start_s + rng.uniform(0.0, MOVES_S)
+        for number in range(RING_CHANGE_REQUESTS):
+            key = f"{CAUSAL_PREFIX}moves{rng.randrange(RING_CHANGE_KEYS)}"
+            due_s = start_s + rng.uniform(0.0, RING_CHANGE_S)
             coordinator = rng.choice(self.names)
             if number % 3:
                 kind = rng.choice(("create", "update", "update", "delete"))
-                self.write(due_s, coordinator, "strict", key, kind)
+                self.add_write(due_s, coordinator, "strict", key, kind)
             else:
-                self._do(due_s, "get", coordinator, "strict", key)
+                self._add_operation(due_s, "get", coordinator, "strict", key)
 
-    def apart(self, fault: PlannedFault, end_s: float, other_nodes: Sequence[str]) -> None:
+    def add_around_partition(
+        self, fault: PlannedFault, end_s: float, other_nodes: Sequence[str]
+    ) -> None:
         """Write keys during a partition, and read them afterwards through the isolated nodes."""
         rng = self.rng
-        for number in range(APART_WRITES):
-            key = f"{APART_KEYS}{number}"
+        for number in range(PARTITION_WRITES):
+            key = f"{PARTITION_PREFIX}{number}"
             start_s = fault.at + rng.uniform(0.3, 0.9) * fault.seconds
-            self.write(start_s, rng.choice(other_nodes), "strict", key)
+            self.add_write(start_s, rng.choice(other_nodes), "strict", key)
             for coordinator in fault.targets:
-                self._do(end_s + rng.uniform(4.0, 17.0), "get", coordinator, "strict", key)
+                self._add_operation(
+                    end_s + rng.uniform(4.0, 17.0), "get", coordinator, "strict", key
+                )
 
 
-def _keys(rng: Random, bucket: str) -> list[str]:
+def _draw_keys(rng: Random, bucket: str) -> list[str]:
     """Return the keys of a bucket, with the hot ones first."""
-    names = [f"h{number}" for number in range(HOT)]
-    names += [rng.choice(ODD) if rng.random() < 0.3 else f"k{n}" for n in range(COLD)]
+    names = [f"h{number}" for number in range(HOT_KEY_COUNT)]
+    names += [
+        rng.choice(ODD_KEYS) if rng.random() < 0.3 else f"k{n}" for n in range(COLD_KEY_COUNT)
+    ]
     has_causal_keys = bucket != "latest"
     return [
-        (KNOWN if has_causal_keys and number % 3 else "f/") + name
+        (CAUSAL_PREFIX if has_causal_keys and number % 3 else "f/") + name
         for number, name in enumerate(dict.fromkeys(names))
     ]
 
 
-class _Drawing(Script):
+class _WorkloadScript(PlanBuilder):
     """Builds the random workload. `min_members` is the minimum ring size."""
 
     def __init__(self, rng: Random, names: Sequence[str], clients: int, min_members: int) -> None:
         super().__init__(rng, names, clients)
-        self._members = min_members
+        self._min_members = min_members
 
-    def operation(self, start_s: float, keys: dict[str, list[str]]) -> None:
+    def add_random_operation(self, start_s: float, keys: dict[str, list[str]]) -> None:
         rng = self.rng
         kind = rng.choices(KINDS, list(WEIGHTS.values()))[0]
         if kind.startswith("bucket_"):
-            self._make(start_s, kind, rng.choice(CHURN))
+            self._add_operation(start_s, kind, rng.choice(CHURN_BUCKETS))
             return
-        bucket = rng.choices(list(SHARES), list(SHARES.values()))[0]
+        bucket = rng.choices(list(BUCKET_WEIGHTS), list(BUCKET_WEIGHTS.values()))[0]
         bucket_keys = keys[bucket]
-        key = rng.choice(bucket_keys[:HOT]) if rng.random() < HOT_SHARE else rng.choice(bucket_keys)
-        has_context = kind in ("put", "delete", "update", "erase") and (
-            is_known(key) or rng.random() < 0.4
+        key = (
+            rng.choice(bucket_keys[:HOT_KEY_COUNT])
+            if rng.random() < HOT_SHARE
+            else rng.choice(bucket_keys)
         )
-        size = self._size(key) if kind in SIZED else 0
-        options = self._options(kind, bucket)
-        self._make(start_s, kind, bucket, key=key, seen=has_context, size=size, options=options)
+        has_context = kind in ("put", "delete", "update", "erase") and (
+            is_causal_key(key) or rng.random() < 0.4
+        )
+        size = self._draw_size(key) if kind in SIZED_KINDS else 0
+        options = self._draw_options(kind, bucket)
+        self._add_operation(
+            start_s, kind, bucket, key=key, seen=has_context, size=size, options=options
+        )
 
-    def again(self, number: int, seconds: float) -> None:
+    def add_recreate_cycles(self, number: int, seconds: float) -> None:
         """Add operations that create a key, delete it with its context, and create it again."""
         bucket = ("plain", "strict", "fast", "wide")[number % 4]
         start_s = self.rng.uniform(0.0, 2.0)
         while start_s < seconds:
             for kind, has_context in (("create", False), ("delete", True)):
-                self._make(
-                    start_s, kind, bucket, key=f"{KNOWN}again{number}", seen=has_context, size=40
+                self._add_operation(
+                    start_s,
+                    kind,
+                    bucket,
+                    key=f"{CAUSAL_PREFIX}again{number}",
+                    seen=has_context,
+                    size=40,
                 )
                 start_s += self.rng.uniform(0.05, 3.0)
 
-    def twins(self, start_s: float) -> None:
+    def add_shared_chunk_objects(self, start_s: float) -> None:
         """Create two objects that share a chunk, send a corrupt write, and delete one object.
 
         The other object must keep the shared chunk.
@@ -376,41 +411,41 @@ class _Drawing(Script):
         bucket = rng.choice(("plain", "strict", "fast", "wide"))
         steps = (("create", 0), ("create", 1), ("spoilt", rng.randrange(2)), ("delete", 0))
         for kind, object_index in steps:
-            size = rng.randint(*TWINS) if kind in SIZED else 0
-            self._make(
+            size = rng.randint(*SHARED_CHUNK_SIZES) if kind in SIZED_KINDS else 0
+            self._add_operation(
                 start_s,
                 kind,
                 bucket,
-                key=f"{KNOWN}twin{object_index}",
+                key=f"{CAUSAL_PREFIX}twin{object_index}",
                 seen=kind == "delete",
                 size=size,
             )
             start_s += rng.uniform(1.0, 4.0)
 
-    def _make(self, start_s: float, kind: str, bucket: str, **fields: Any) -> None:
-        client = self.any_client()
+    def _add_operation(self, start_s: float, kind: str, bucket: str, **fields: Any) -> None:
+        client = self.pick_client()
         coordinator = self.rng.choice(self.names)
         self.add(start_s, kind, client=client, entry=coordinator, bucket=bucket, **fields)
 
-    def _size(self, key: str) -> int:
+    def _draw_size(self, key: str) -> int:
         rng = self.rng
         roll = self.rng.random()
         is_cold = key.endswith(COLD_KEYS)
         if roll < (0.01 if is_cold else 0.002):
-            return rng.randint(*CHUNKS)
+            return rng.randint(*MULTI_CHUNK_SIZES)
         # Cold keys are large more often. They are rarely replaced, so there are always some chunks
         # on the disks that a fault can damage.
         if roll < (0.2 if is_cold else 0.01):
-            return rng.randint(*LARGE)
-        return rng.choice(EDGES) if roll > 0.995 else rng.randint(*SMALL)
+            return rng.randint(*LARGE_SIZES)
+        return rng.choice(BOUNDARY_SIZES) if roll > 0.995 else rng.randint(*SMALL_SIZES)
 
-    def _options(self, kind: str, bucket: str) -> dict[str, str]:
+    def _draw_options(self, kind: str, bucket: str) -> dict[str, str]:
         rng = self.rng
         if kind not in ("put", "delete", "get", "head", "range", "list"):
             return {}
         if rng.random() >= OPTIONS_SHARE:
             return {}
-        n = min(BUCKETS.get(bucket, BucketProperties()).n or 3, self._members)
+        n = min(BUCKETS.get(bucket, BucketProperties()).n or 3, self._min_members)
         is_read = kind not in ("put", "delete")
         options = {"r" if is_read else "w": str(rng.randint(1, n))}
         if rng.random() < 0.3:

@@ -26,8 +26,8 @@ PARTITIONS = 8
 BUCKETS = ("a", "b", "c")
 FAULTS_PER_RUN = 3
 SETTLE_S = 15.0
-PATIENCE_S = 120.0
-RELIEF = re.compile(r"dynamo bucket set (\w+) --([rw]) (\d+) ")
+SETUP_TIMEOUT_S = 120.0
+RELIEF_COMMAND = re.compile(r"dynamo bucket set (\w+) --([rw]) (\d+) ")
 
 
 class DiagnosisRun:
@@ -45,8 +45,8 @@ class DiagnosisRun:
         )
         self._client = HttpClient(Reactor(self.world.client_machine("client", 1)))
         self._newcomer = f"n{size + 1}"
-        self._entry = "n1"
-        self._is_usual = rng.random() < 0.5
+        self._coordinator = "n1"
+        self._has_majority_quorums = rng.random() < 0.5
         """True if all buckets have majority quorums, so that some faults are tolerated."""
         self._properties: dict[str, dict[str, object]] = {}
         self._files: dict[str, dict[str, bytes]] = {}
@@ -56,25 +56,25 @@ class DiagnosisRun:
         world = self.world
         for name in world.members:
             world.start(name)
-        self._until(lambda: all(world.node(name).view.joined for name in world.members))
+        self._wait_until(lambda: all(world.node(name).view.joined for name in world.members))
         for bucket in BUCKETS:
-            self._fill(bucket)
+            self._fill_bucket(bucket)
         world.run_for(10)  # Writes reach all owners, and erasure coding frees the replicas.
-        availability = self._get("/v1/redundancy")["tolerance"]["availability"]
+        availability = self._get_json("/v1/redundancy")["tolerance"]["availability"]
         for _ in range(FAULTS_PER_RUN):
             is_one_failure = self._inject_fault()
             world.run_for(SETTLE_S)
             is_tolerated = is_one_failure and availability > 0
-            availability = self._compare()
+            availability = self._check_diagnosis()
             if is_tolerated and availability < 0:
                 raise ScenarioFailure("Requests fail after a failure that was said to be harmless.")
-        self._follow_reliefs()
+        self._apply_remedies()
 
-    def _fill(self, bucket: str) -> None:
+    def _fill_bucket(self, bucket: str) -> None:
         rng = self.rng
         path = f"/v1/buckets/{bucket}"
-        n = rng.choice((3, 5) if self._is_usual else (1, 2, 3, 4, 5))
-        quorums = ("quorum",) if self._is_usual else ("quorum", 1, n)
+        n = rng.choice((3, 5) if self._has_majority_quorums else (1, 2, 3, 4, 5))
+        quorums = ("quorum",) if self._has_majority_quorums else ("quorum", 1, n)
         bucket_type = rng.choice(
             ("siblings", "latest", "versioned", "coded" if n > 2 else "latest")
         )
@@ -92,15 +92,19 @@ class DiagnosisRun:
             code = rng.choice(("2+1", "2+2", "3+2"))
             self._configure(f"{path}/code", {"code": code, "after_s": 0, "force": True})
         size = 3 * CHUNK_BYTES if bucket_type == "coded" else 9
-        files = self._files[bucket] = {key: rng.randbytes(size) for key in self._keys(bucket, "r")}
+        files = self._files[bucket] = {
+            key: rng.randbytes(size) for key in self._find_partition_keys(bucket, "r")
+        }
         for key, body in files.items():
-            self._require(self._ask("PUT", f"{path}/objects/{key}", body))
+            self._require_success(self._request("PUT", f"{path}/objects/{key}", body))
         if bucket_type == "coded":
-            self._until(lambda: self._get(f"{path}/code")["coded_bytes"] == size * PARTITIONS)
+            self._wait_until(
+                lambda: self._get_json(f"{path}/code")["coded_bytes"] == size * PARTITIONS
+            )
 
-    def _keys(self, bucket: str, prefix: str) -> list[str]:
+    def _find_partition_keys(self, bucket: str, prefix: str) -> list[str]:
         """Return a key in each partition."""
-        node = self.world.node(self._entry)
+        node = self.world.node(self._coordinator)
         bucket_id = node.buckets.get(bucket).bucket_id
         numbers = count()
         keys: dict[int, str] = {}
@@ -114,7 +118,7 @@ class DiagnosisRun:
         world = self.world
         rng = self.rng
         running_nodes = world.running()
-        victim = rng.choice([name for name in running_nodes if name != self._entry])
+        victim = rng.choice([name for name in running_nodes if name != self._coordinator])
         victim_members = [name for name in running_nodes if host_of(name) == host_of(victim)]
         event = rng.choice(("crash", "crash", "crash", "partition", "empty disk", "join"))
         if event == "join" and self._newcomer not in world.absent:
@@ -142,9 +146,9 @@ class DiagnosisRun:
             world.start(victim)
         return event in ("crash", "partition") and len(hosts_of(running_nodes)) > 1
 
-    def _compare(self) -> int:
+    def _check_diagnosis(self) -> int:
         """Compare the diagnosis with requests, and return its availability."""
-        report = self._get("/v1/redundancy")
+        report = self._get_json("/v1/redundancy")
         checks = {"read": self._can_read, "list": self._can_list, "write": self._can_write}
         failures = {
             operation: [bucket for bucket in BUCKETS if not check(bucket)]
@@ -159,7 +163,7 @@ class DiagnosisRun:
                 f"The buckets are {self._properties}."
             )
         problem_text = " ".join(
-            f"{p['says']} {p['means']}" for p in self._get("/v1/problems")["problems"]
+            f"{p['says']} {p['means']}" for p in self._get_json("/v1/problems")["problems"]
         )
         names_all_buckets = all(
             repr(bucket) in problem_text for buckets in failures.values() for bucket in buckets
@@ -173,10 +177,12 @@ class DiagnosisRun:
         self.events.append("requests fail" if availability < 0 else "requests succeed")
         return availability
 
-    def _follow_reliefs(self) -> None:
-        remedies = (remedy for p in self._get("/v1/problems")["problems"] for remedy in p["do"])
+    def _apply_remedies(self) -> None:
+        remedies = (
+            remedy for p in self._get_json("/v1/problems")["problems"] for remedy in p["do"]
+        )
         for text, command in [(remedy["text"], remedy["command"]) for remedy in remedies]:
-            if text.startswith("To restore") and (relief := RELIEF.match(command)):
+            if text.startswith("To restore") and (relief := RELIEF_COMMAND.match(command)):
                 bucket, option, number = relief.groups()
                 self._properties[bucket][option] = int(number)
                 self._configure(f"/v1/buckets/{bucket}", self._properties[bucket])
@@ -187,41 +193,41 @@ class DiagnosisRun:
 
     def _can_read(self, bucket: str) -> bool:
         for key, body in self._files[bucket].items():
-            response = self._ask("GET", f"/v1/buckets/{bucket}/objects/{key}")
+            response = self._request("GET", f"/v1/buckets/{bucket}/objects/{key}")
             if response.failed or response.body != body:
                 return False
         return True
 
     def _can_list(self, bucket: str) -> bool:
-        response = self._ask("GET", f"/v1/buckets/{bucket}/objects?prefix=r")
+        response = self._request("GET", f"/v1/buckets/{bucket}/objects?prefix=r")
         objects = msgspec.json.decode(response.body)["objects"] if response.status == 200 else ()
         return {summary["key"] for summary in objects} == self._files[bucket].keys()
 
     def _can_write(self, bucket: str) -> bool:
-        keys = self._keys(bucket, f"w{len(self.events)}-")
+        keys = self._find_partition_keys(bucket, f"w{len(self.events)}-")
         responses = (
-            self._ask("PUT", f"/v1/buckets/{bucket}/objects/{key}", b"new") for key in keys
+            self._request("PUT", f"/v1/buckets/{bucket}/objects/{key}", b"new") for key in keys
         )
         return all(response.status in (200, 201) for response in responses)
 
     def _configure(self, path: str, settings: object) -> None:
-        self._require(self._ask("PUT", path, msgspec.json.encode(settings)))
+        self._require_success(self._request("PUT", path, msgspec.json.encode(settings)))
 
-    def _get(self, path: str) -> Any:
-        return msgspec.json.decode(self._require(self._ask("GET", path)).body)
+    def _get_json(self, path: str) -> Any:
+        return msgspec.json.decode(self._require_success(self._request("GET", path)).body)
 
-    def _ask(self, method: str, path: str, body: bytes = b"") -> Response:
+    def _request(self, method: str, path: str, body: bytes = b"") -> Response:
         request = request_bytes(method.encode(), path.encode(), [], body)
-        address = self.world.address(self._entry)
+        address = self.world.address(self._coordinator)
         return self.world.schedule.wait(
-            self._client.ask(address, request, seconds=15, ending="close")
+            self._client.send(address, request, timeout_s=15, ending="close")
         )
 
-    def _require(self, response: Response) -> Response:
+    def _require_success(self, response: Response) -> Response:
         if response.failed or response.status >= 300:
             raise ScenarioFailure(f"A request has failed: {response.failed or response.body!r}")
         return response
 
-    def _until(self, is_done: Callable[[], bool]) -> None:
-        if not self.world.run_until(is_done, 1.0, PATIENCE_S):
-            raise ScenarioFailure(f"The cluster was not prepared within {PATIENCE_S:g} s.")
+    def _wait_until(self, is_done: Callable[[], bool]) -> None:
+        if not self.world.run_until(is_done, 1.0, SETUP_TIMEOUT_S):
+            raise ScenarioFailure(f"The cluster was not prepared within {SETUP_TIMEOUT_S:g} s.")

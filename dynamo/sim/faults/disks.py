@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING, Any
 from dynamo.kernel.model.actors import random_epoch
 from dynamo.kernel.storage.directory.decisions import SET_ASIDE_RECORDS
 from dynamo.kernel.storage.disk.chunks import digest_of
-from dynamo.kernel.storage.disk.lmdb_file import Gap
+from dynamo.kernel.storage.disk.lmdb_file import UnreadableRange
 from dynamo.kernel.storage.records import record_rows
 from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 from dynamo.kernel.storage.row_codec import FRAGMENT
-from dynamo.kernel.storage.salvage.rebuild import DERIVED, Rebuild
+from dynamo.kernel.storage.salvage.rebuild import DERIVED_TABLES, StoreRebuilder
 from dynamo.kernel.storage.salvage.replacement import RebuildInputs, finish_store
-from dynamo.sim.faults.observer import Watched
-from dynamo.sim.faults.processes import Processes
+from dynamo.sim.faults.observer import FaultObserver
+from dynamo.sim.faults.processes import ProcessFaultInjector
 from dynamo.sim.world.disk import DriveSnapshot
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.sim.world.memory_tables import StoreView
@@ -42,59 +42,61 @@ DISK_KINDS = {
     "If `amount` is between 0.5 and 1, its store is damaged and rebuilt instead.",
     "roll_back": "A process is killed, and its disk gets the contents of `seconds` before.",
 }
-DESTRUCTIVE = frozenset(("chunk_flip", "record_flip", "wipe", "roll_back"))
+DESTRUCTIVE_KINDS = frozenset(("chunk_flip", "record_flip", "wipe", "roll_back"))
 """Fault types that destroy data."""
 
 MISREAD_S = 5.0
-ADVISE_S = 0.5
+OPERATOR_POLL_S = 0.5
 
-DAMAGED_PART = 0.4
+DAMAGED_TABLE_SHARE = 0.4
 """Probability that each table of a damaged store loses rows."""
 
 
-class Disks:
+class DiskFaultInjector:
     """Injects disk faults.
 
-    Corruption preferably targets records that have a stale replica (`Watched.lags`). A repair that
+    Corruption preferably targets records that have a stale replica (`FaultObserver.has_stale_replica`). A repair that
     reads too few replicas then loses data, which the oracle detects.
     """
 
-    def __init__(self, world: World, processes: Processes, oracle: Watched) -> None:
+    def __init__(
+        self, world: World, processes: ProcessFaultInjector, oracle: FaultObserver
+    ) -> None:
         self._world = world
         self._processes = processes
         self._oracle = oracle
-        self._spoiled = ""
+        self._damaged_node = ""
         """The node whose disk lost data last."""
         self._rng = Random(f"{world.seed}:flips")
-        self._misreads = Random(f"{world.seed}:misreads")
-        self._on: dict[int, PlannedFault] = {}
+        self._misread_rng = Random(f"{world.seed}:misreads")
+        self._active_faults: dict[int, PlannedFault] = {}
         self._snapshots: dict[int, Any] = {}
 
     def begin(self, fault_id: int, fault: PlannedFault) -> str:
         """Inject a fault. Return "", or the reason why it was skipped."""
-        hosts = self._processes.free(fault)
+        hosts = self._processes.available_targets(fault)
         if not hosts:
             return f"{', '.join(fault.targets)} down"
         (host,) = hosts
-        if fault.kind in DESTRUCTIVE and not self.may_damage(host.name):
-            return f"{self._spoiled} has not recovered yet"
+        if fault.kind in DESTRUCTIVE_KINDS and not self.claim_damage(host.name):
+            return f"{self._damaged_node} has not recovered yet"
         if fault.kind.endswith("_flip"):
-            return self._flip(host, fault.kind)
-        self._on[fault_id] = fault
+            return self._flip_bit(host, fault.kind)
+        self._active_faults[fault_id] = fault
         if fault.kind == "wipe":
             self._processes.take_down(fault_id, host.name, "kill")
-            self._lose(host, fault)
-            self._oracle.spoiled(host.name)
+            self._destroy_store(host, fault)
+            self._oracle.record_data_loss(host.name)
         elif fault.kind == "roll_back":
             self._processes.take_down(fault_id, host.name, "kill")
             self._snapshots[fault_id] = host.drive.snapshot()
             self._processes.restart_nodes_of(fault_id)
         else:
-            self._follow(host)
+            self._apply_faults(host)
         return ""
 
     def end(self, fault_id: int) -> None:
-        fault = self._on.pop(fault_id, None)
+        fault = self._active_faults.pop(fault_id, None)
         if fault is None:
             return
         host = self._world.hosts[fault.targets[0]]
@@ -103,31 +105,33 @@ class Disks:
         elif fault.kind == "roll_back":
             self._roll_back(fault_id, host)
         else:
-            self._follow(host)
+            self._apply_faults(host)
 
-    def may_damage(self, name: str) -> bool:
+    def claim_damage(self, name: str) -> bool:
         """Select a node for data loss. Return False if another node's loss is not yet repaired."""
-        if self._spoiled not in ("", name) and not self._oracle.settled():
+        if self._damaged_node not in ("", name) and not self._oracle.check_converged():
             return False
-        self._spoiled = name
+        self._damaged_node = name
         return True
 
-    def rot(self) -> None:
+    def inject_bit_rot(self) -> None:
         """Flip a bit in a record and a bit in a chunk of the same disk, if possible."""
         running_hosts = [host for host in self._world.hosts.values() if host.node is not None]
         self._rng.shuffle(running_hosts)
         for host in running_hosts:
-            if self.may_damage(host.name):
-                skip_reasons = [self._flip(host, kind) for kind in ("record_flip", "chunk_flip")]
+            if self.claim_damage(host.name):
+                skip_reasons = [
+                    self._flip_bit(host, kind) for kind in ("record_flip", "chunk_flip")
+                ]
                 if not all(skip_reasons):
                     return
 
-    def _flip(self, host: Host, kind: str) -> str:
+    def _flip_bit(self, host: Host, kind: str) -> str:
         """Flip a bit in data that a running peer can restore. Return "", or the reason for
         skipping."""
         peer_drives = self._other_drives(host)
         if kind == "chunk_flip":
-            fallback_chunks = {drive: _held_chunks(drive.view()) for drive in peer_drives}
+            fallback_chunks = {drive: _fallback_chunks(drive.view()) for drive in peer_drives}
 
             coded_chunks = _coded_chunks(host.drive.view(), [drive.view() for drive in peer_drives])
 
@@ -135,22 +139,26 @@ class Disks:
                 owner_drives = [
                     drive for drive in peer_drives if digest not in fallback_chunks[drive]
                 ]
-                return digest in coded_chunks or _whole_elsewhere(digest, owner_drives)
+                return digest in coded_chunks or _has_intact_replica(digest, owner_drives)
 
             location = host.drive.flip_chunk(self._rng, is_recoverable)
             sampled_chunks = (
                 digest
                 for digest in sorted(host.drive.chunks_written)
-                if self._misreads.random() < 0.3
+                if self._misread_rng.random() < 0.3
             )
             host.drive.misread_chunks(filter(is_recoverable, sampled_chunks))
             self._world.schedule.callLater(MISREAD_S, host.drive.misread_chunks)
         else:
-            is_replicated = partial(_is_replicated, others=[drive.view() for drive in peer_drives])
-            location = host.drive.flip_record(self._rng, is_replicated, self._oracle.lags)
+            is_replicated = partial(
+                _is_replicated, peer_views=[drive.view() for drive in peer_drives]
+            )
+            location = host.drive.flip_record(
+                self._rng, is_replicated, self._oracle.has_stale_replica
+            )
         if location is None:
             return "no data on this disk has a copy elsewhere"
-        self._oracle.spoiled(host.name, knowing=True)
+        self._oracle.record_data_loss(host.name, is_detectable=True)
         self._world.trace.add(host.name, f"disk: {location} flips")
         return ""
 
@@ -158,11 +166,13 @@ class Disks:
         """Return the drives of the other running nodes. Stopped nodes may never return."""
         return [h.drive for h in self._world.hosts.values() if h is not host and h.node is not None]
 
-    def _lose(self, host: Host, fault: PlannedFault) -> None:
+    def _destroy_store(self, host: Host, fault: PlannedFault) -> None:
         if 0.5 < fault.amount < 1:
             replicas = host.config.replication.n
             peer_views = [drive.view() for drive in self._other_drives(host)]
-            host.drive.roll_back(_rebuilt(host.drive.snapshot(), self._rng, replicas, peer_views))
+            host.drive.roll_back(
+                _damage_and_rebuild(host.drive.snapshot(), self._rng, replicas, peer_views)
+            )
         else:
             host.drive.wipe()
 
@@ -170,35 +180,35 @@ class Disks:
         if host.node is not None:
             self._world.kill(host.name)
         host.drive.roll_back(self._snapshots.pop(fault_id))
-        self._oracle.spoiled(host.name)
-        self._processes.rise(host.name)
-        self._advise(host)
+        self._oracle.record_data_loss(host.name)
+        self._processes.start_node(host.name)
+        self._poll_as_operator(host)
 
-    def _advise(self, host: Host) -> None:
+    def _poll_as_operator(self, host: Host) -> None:
         """Act as the operator of a rolled-back node that waits although all others are up.
 
         It has files without a second replica, and the operator sets them aside.
         """
-        self._world.schedule.callLater(ADVISE_S, self._advise, host)
+        self._world.schedule.callLater(OPERATOR_POLL_S, self._poll_as_operator, host)
         view = None if host.node is None else host.node.view
         if view is None or not view.readiness.outdated_detail:
             return
         if all(map(view.is_healthy, view.layout.names())):
             host.data_folder.append(SET_ASIDE_RECORDS, b"")
 
-    def _follow(self, host: Host) -> None:
+    def _apply_faults(self, host: Host) -> None:
         """Set the state of a disk according to its active faults."""
-        faults = [fault for fault in self._on.values() if host.name in fault.targets]
+        faults = [fault for fault in self._active_faults.values() if host.name in fault.targets]
         drive = host.drive
         drive.has_reserve = not any(f.kind == "disk_filled" for f in faults)
         drive.full = any(f.kind == "disk_full" for f in faults) or not drive.has_reserve
-        drive.slow = max((f.amount for f in faults if f.kind == "disk_slow"), default=1.0)
+        drive.slowdown = max((f.amount for f in faults if f.kind == "disk_slow"), default=1.0)
         is_stalled = any(f.kind == "disk_stalled" for f in faults)
         if drive.stalled != is_stalled:
             drive.stalled = is_stalled
 
 
-def _rebuilt(
+def _damage_and_rebuild(
     snapshot: DriveSnapshot, rng: Random, replicas: int, peer_views: list[StoreView]
 ) -> DriveSnapshot:
     """Drop random row ranges from a snapshot, and return the store as rebuilt from the rest.
@@ -207,13 +217,13 @@ def _rebuilt(
     correctly cause 503 responses.
     """
     engine = MemoryEngine()
-    rebuild = Rebuild(None, engine, is_alone=False, copies=replicas)
+    rebuild = StoreRebuilder(None, engine, is_alone=False, copies=replicas)
     for table_name, table in snapshot.tables.items():
         keys = list(table.keys)
-        if keys and rng.random() < DAMAGED_PART:
+        if keys and rng.random() < DAMAGED_TABLE_SHARE:
             first_key, last_key = sorted(rng.choices(keys, k=2))
             rebuild.gaps[table_name].append(
-                gap := Gap(first_key, last_key + b"\x00", "its pages are lost")
+                gap := UnreadableRange(first_key, last_key + b"\x00", "its pages are lost")
             )
             keys = [
                 key
@@ -222,14 +232,14 @@ def _rebuilt(
             ]
         if table_name == "meta":
             rebuild.meta = {key: table.values[key] for key in keys}
-        elif table_name not in DERIVED:
+        elif table_name not in DERIVED_TABLES:
             for key in keys:
                 engine.tables[table_name].set(key, table.values[key])
     inputs = RebuildInputs(
         damage="", is_alone=False, copies=replicas, actor_epoch=random_epoch(rng), facts={}
     )
     finish_store(rebuild, inputs)
-    return DriveSnapshot(engine.tables, snapshot.chunks, engine.number())
+    return DriveSnapshot(engine.tables, snapshot.chunks, engine.commit_number())
 
 
 def _is_last_copy(table: str, row: bytes, peer_views: list[StoreView]) -> bool:
@@ -238,9 +248,11 @@ def _is_last_copy(table: str, row: bytes, peer_views: list[StoreView]) -> bool:
     )
 
 
-def _held_chunks(view: StoreView) -> set[bytes]:
+def _fallback_chunks(view: StoreView) -> set[bytes]:
     """Return the chunks that a node stores as a fallback, until hinted handoff."""
-    decoded_rows = (record_rows.decode("held", row, data) for row, data in view.scan("held", b""))
+    decoded_rows = (
+        record_rows.decode_stored("held", row, data) for row, data in view.scan("held", b"")
+    )
     return {digest for decoded_row in decoded_rows for digest in decoded_row.record.chunk_digests()}
 
 
@@ -250,7 +262,7 @@ def _coded_chunks(view: StoreView, peer_views: list[StoreView]) -> set[bytes]:
     for row, data in view.scan(FRAGMENTS, b""):
         fragment = FRAGMENT.decode(row, data)
         decoded_rows = (
-            record_rows.look(peer_view, "records", row[:BASE_BYTES], fragment.key)
+            record_rows.read_stored(peer_view, "records", row[:BASE_BYTES], fragment.key)
             for peer_view in peer_views
         )
         if any(
@@ -262,7 +274,7 @@ def _coded_chunks(view: StoreView, peer_views: list[StoreView]) -> set[bytes]:
     return digests
 
 
-def _whole_elsewhere(digest: bytes, peer_drives: list[SimulatedDrive]) -> bool:
+def _has_intact_replica(digest: bytes, peer_drives: list[SimulatedDrive]) -> bool:
     """Return True if another disk has an intact replica of a chunk, and a record referencing it."""
     for drive in peer_drives:
         data = drive.chunks_durable.get(digest)
@@ -272,13 +284,16 @@ def _whole_elsewhere(digest: bytes, peer_drives: list[SimulatedDrive]) -> bool:
     return False
 
 
-def _is_replicated(table: str, row: bytes, value: bytes, others: list[StoreView]) -> bool:
+def _is_replicated(table: str, row: bytes, value: bytes, peer_views: list[StoreView]) -> bool:
     """Return True if another owner has the same record on its disk."""
-    decoded_row = record_rows.decode(table, row, value)
+    decoded_row = record_rows.decode_stored(table, row, value)
     if decoded_row.is_corrupt:
         return False
-    for view in others:
+    for view in peer_views:
         peer_data = view.get("records", row)
-        if peer_data and record_rows.decode("records", row, peer_data).record == decoded_row.record:
+        if (
+            peer_data
+            and record_rows.decode_stored("records", row, peer_data).record == decoded_row.record
+        ):
             return True
     return False

@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING
 import attrs
 
 from dynamo.kernel.hosts import host_of, hosts_of
-from dynamo.sim.faults.disks import DESTRUCTIVE, DISK_KINDS, Disks
-from dynamo.sim.faults.host_disks import HOST_DISK_KINDS, DiskChanges
+from dynamo.sim.faults.disks import DESTRUCTIVE_KINDS, DISK_KINDS, DiskFaultInjector
+from dynamo.sim.faults.host_disks import HOST_DISK_KINDS, DiskChangeInjector
 from dynamo.sim.faults.hosts import SimulatedSupervisor
-from dynamo.sim.faults.network import FIREWALLS, LINK_KINDS, Links
-from dynamo.sim.faults.observer import Watched
-from dynamo.sim.faults.processes import PROCESS_KINDS, Processes
-from dynamo.sim.faults.ring_changes import COMING, RING_KINDS, Rings
-from dynamo.sim.world.plan import LASTING_S, PlannedFault, rounded_fault
+from dynamo.sim.faults.network import FIREWALLS, LINK_KINDS, LinkFaultInjector
+from dynamo.sim.faults.observer import FaultObserver
+from dynamo.sim.faults.processes import PROCESS_KINDS, ProcessFaultInjector
+from dynamo.sim.faults.ring_changes import JOIN_KINDS, RING_KINDS, RingChangeInjector
+from dynamo.sim.world.plan import UNTIL_END_S, PlannedFault, rounded_fault
 
 if TYPE_CHECKING:
     from dynamo.sim.world.disk import SimulatedDrive
@@ -33,32 +33,32 @@ FAILURES: dict[str, str] = {**LINK_KINDS, **PROCESS_KINDS, **DISK_KINDS}
 KINDS: dict[str, str] = {**FAILURES, **RING_KINDS, **HOST_DISK_KINDS}
 """All fault types, with their descriptions."""
 
-STAGED = frozenset(("hold", "disk_filled", *FIREWALLS))
+SCRIPTED_KINDS = frozenset(("hold", "disk_filled", *FIREWALLS))
 """Fault types that `dynamo.sim.faults.pauses` generates, together with matching client requests."""
 
 SECONDS_MIN = 0.05
 SECONDS_MAX = 60.0
 """The shortest and the longest duration of a fault."""
-ONCE = frozenset(("reset", "half_open", "chunk_flip", "record_flip"))
-CRASHES = frozenset(("kill", "stop", "power_cut", "relapse", "crash_many"))
+INSTANT_KINDS = frozenset(("reset", "half_open", "chunk_flip", "record_flip"))
+CRASH_KINDS = frozenset(("kill", "stop", "power_cut", "relapse", "crash_many"))
 """Fault types that only stop and restart nodes."""
-PAIRED = frozenset(("reset", "half_open"))
+PAIR_KINDS = frozenset(("reset", "half_open"))
 """Fault types that target a pair of nodes."""
-GROUPED = frozenset(("partition", "one_way"))
+GROUP_KINDS = frozenset(("partition", "one_way"))
 """Fault types that separate a group of nodes from the rest."""
 
-LAST = ("partition", "partition", "isolate", "kill", "power_cut")
+FINAL_KINDS = ("partition", "partition", "isolate", "kill", "power_cut")
 """Choices for the final fault, which lasts until the end of the run."""
-LAST_S = (8.0, 20.0)
+FINAL_LEAD_S = (8.0, 20.0)
 """How long before the end of the run the final fault starts (minimum, maximum)."""
 BEFORE_FLIP_S = 8.0
 """Duration of the partition before a bit flip."""
 AFTER_FLIP_S = 18.0
 """Duration of the partition after it; long enough for the isolated peers to be declared dead."""
-HOLD_S = 0.01
+RETURN_POLL_S = 0.01
 """Polling interval for nodes returning from a partition."""
 
-_AMOUNTS: dict[str, tuple[float, float]] = {
+_AMOUNT_RANGES: dict[str, tuple[float, float]] = {
     "loss": (0.05, 0.95),
     "doubling": (0.05, 0.9),
     "latency": (0.002, 2.0),
@@ -74,11 +74,11 @@ _AMOUNTS: dict[str, tuple[float, float]] = {
 """The range of `PlannedFault.amount` by fault type, sampled log-uniformly."""
 
 
-def draw(
+def draw_faults(
     rng: Random, *, names: Sequence[str], seconds: float, kinds: Iterable[str] = FAILURES
 ) -> tuple[PlannedFault, ...]:
     """Generate a run's faults, sorted by start time. Destructive ones all target the same node."""
-    kinds = [kind for kind in kinds if kind not in STAGED and rng.random() < 0.5]
+    kinds = [kind for kind in kinds if kind not in SCRIPTED_KINDS and rng.random() < 0.5]
     if not kinds:
         return ()
     rng.shuffle(kinds)
@@ -92,7 +92,7 @@ def draw(
         kind = kinds[index % len(kinds)] if index < len(kinds) else rng.choice(kinds)
         if not is_sequential:
             start_s = rng.uniform(0.0, seconds * 0.95)
-        fault = _fault(rng, kind, start_s, names, victim)
+        fault = _draw_fault(rng, kind, start_s, names, victim)
         if is_sequential and fault.at >= seconds:
             break
         faults.append(fault)
@@ -100,12 +100,12 @@ def draw(
     return tuple(sorted(faults, key=lambda fault: fault.at))
 
 
-def draw_changes(
-    rng: Random, *, names: Sequence[str], founders: int, seconds: float, links: bool
+def draw_ring_changes(
+    rng: Random, *, names: Sequence[str], founders: int, seconds: float, links_only: bool
 ) -> tuple[PlannedFault, ...]:
     """Generate sequential or overlapping ring changes. `founders` is the initial ring size.
 
-    If `links` is set, generate only joins and graceful decommissions.
+    If `links_only` is set, generate only joins and graceful decommissions.
     """
     kinds = ("join", "join", "rejoin", "leave", "leave", "remove", "remove", "replace", "reweigh")
     victim = rng.choice(names[:founders])
@@ -115,10 +115,10 @@ def draw_changes(
     start_s = rng.uniform(1.0, 15.0)
     faults = []
     for index in range(rng.randint(2, 6)):
-        kind = rng.choice(("join", "leave") if links else kinds)
+        kind = rng.choice(("join", "leave") if links_only else kinds)
         if not index and rng.random() < 0.5:
             kind = "join"
-        if kind in COMING:
+        if kind in JOIN_KINDS:
             # All nodes are possible, because a node that has left may join again.
             targets = rng.sample(list(names), 2) if rng.random() < 0.5 else spare_nodes[:2]
             targets = targets[: rng.choice((1, 1, 2))]
@@ -126,39 +126,43 @@ def draw_changes(
             targets = [victim if kind == "replace" else rng.choice(names)]
         if not is_sequential:
             start_s = rng.uniform(1.0, seconds * 0.9)
-        duration_s = rng.uniform(12.0, 40.0) if kind not in COMING else rng.uniform(10.0, 12.0)
-        fault = _fault(rng, kind, start_s, targets, victim)
+        duration_s = rng.uniform(12.0, 40.0) if kind not in JOIN_KINDS else rng.uniform(10.0, 12.0)
+        fault = _draw_fault(rng, kind, start_s, targets, victim)
         faults.append(attrs.evolve(fault, targets=tuple(targets), seconds=round(duration_s, 3)))
         if rng.random() < 0.6:
-            faults.append(_slowdown(rng, start_s, names, links))
+            faults.append(_draw_slowdown(rng, start_s, names, links_only))
         start_s += rng.uniform(4.0, 25.0)
     return tuple(sorted((f for f in faults if f.at < seconds), key=lambda fault: fault.at))
 
 
-def _slowdown(rng: Random, start_s: float, names: Sequence[str], links_only: bool) -> PlannedFault:
+def _draw_slowdown(
+    rng: Random, start_s: float, names: Sequence[str], links_only: bool
+) -> PlannedFault:
     """Generate a fault that slows one node, to prolong a ring change."""
     kind = "latency" if links_only else rng.choice(("latency", "disk_slow", "slow", "stream_stall"))
     duration_s = rng.uniform(2.0, 10.0)
-    fault = _fault(rng, kind, max(start_s + rng.uniform(-1.0, 1.0), 0.0), names, rng.choice(names))
+    fault = _draw_fault(
+        rng, kind, max(start_s + rng.uniform(-1.0, 1.0), 0.0), names, rng.choice(names)
+    )
     targets = (rng.choice(names),)
     amount = {"latency": 0.3, "disk_slow": 100.0}.get(kind)
     amount = fault.amount if amount is None else round(amount * rng.uniform(0.3, 2.0), 3)
     return attrs.evolve(fault, targets=targets, seconds=round(duration_s, 3), amount=amount)
 
 
-def draw_last(
-    rng: Random, *, names: Sequence[str], seconds: float, links: bool
+def draw_final_fault(
+    rng: Random, *, names: Sequence[str], seconds: float, links_only: bool
 ) -> tuple[PlannedFault, ...]:
     """In half of the runs, generate a fault that lasts to the end, leaving hints pending."""
     if rng.random() < 0.5:
         return ()
-    kind = rng.choice(("partition", "isolate") if links else LAST)
-    start_s = seconds - rng.uniform(*LAST_S)
+    kind = rng.choice(("partition", "isolate") if links_only else FINAL_KINDS)
+    start_s = seconds - rng.uniform(*FINAL_LEAD_S)
     # Isolate the largest possible minority, so that some keys have only one reachable owner.
     count = max(1, (len(names) - 1) // 2) if kind == "partition" else 1
     kind = "partition" if kind == "isolate" else kind
     targets = tuple(rng.sample(list(names), count))
-    return (rounded_fault(start_s, kind, targets, LASTING_S),)
+    return (rounded_fault(start_s, kind, targets, UNTIL_END_S),)
 
 
 def draw_around_flips(
@@ -185,23 +189,23 @@ def draw_around_flips(
     return tuple(faults)
 
 
-def _fault(
+def _draw_fault(
     rng: Random, kind: str, start_s: float, names: Sequence[str], victim: str
 ) -> PlannedFault:
-    seconds = 0.0 if kind in ONCE else between(rng, SECONDS_MIN, SECONDS_MAX)
-    amount = between(rng, *_AMOUNTS[kind]) if kind in _AMOUNTS else rng.random()
+    seconds = 0.0 if kind in INSTANT_KINDS else log_uniform(rng, SECONDS_MIN, SECONDS_MAX)
+    amount = log_uniform(rng, *_AMOUNT_RANGES[kind]) if kind in _AMOUNT_RANGES else rng.random()
     if kind in ("clock_jump", "clock_drift") and rng.random() < 0.5:
         amount = -amount
-    return rounded_fault(start_s, kind, _targets(rng, kind, names, victim), seconds, amount)
+    return rounded_fault(start_s, kind, _draw_targets(rng, kind, names, victim), seconds, amount)
 
 
-def _targets(rng: Random, kind: str, names: Sequence[str], victim: str) -> tuple[str, ...]:
+def _draw_targets(rng: Random, kind: str, names: Sequence[str], victim: str) -> tuple[str, ...]:
     """Choose a fault's target nodes. Destructive disk faults always target `victim`."""
-    if kind in DESTRUCTIVE:
+    if kind in DESTRUCTIVE_KINDS:
         return (victim,)
-    if kind in PAIRED:
+    if kind in PAIR_KINDS:
         count = 2
-    elif kind in GROUPED:
+    elif kind in GROUP_KINDS:
         count = rng.randint(1, len(names) - 1)
     elif kind == "bridge":
         count = rng.randint(2, len(names) - 1)
@@ -214,7 +218,7 @@ def _targets(rng: Random, kind: str, names: Sequence[str], victim: str) -> tuple
     return tuple(rng.sample(list(names), count))
 
 
-def between(rng: Random, low: float, high: float) -> float:
+def log_uniform(rng: Random, low: float, high: float) -> float:
     """Sample a log-uniform distribution."""
     return float(low * (high / low) ** rng.random())
 
@@ -223,106 +227,122 @@ def _is_minority(group: Iterable[str], all_nodes: Iterable[str]) -> bool:
     return 2 * len(hosts_of(group)) < len(hosts_of(all_nodes))
 
 
-class Faults:
+class FaultInjector:
     """Starts and ends the planned faults of a run."""
 
-    def __init__(self, world: World, oracle: Watched) -> None:
+    def __init__(self, world: World, oracle: FaultObserver) -> None:
         self._world = world
-        self._links = Links(world)
-        self._processes = Processes(world, self._update_fault_free_times)
-        self._disks = Disks(world, self._processes, oracle)
-        self._rings = Rings(world, self._processes, self._disks, oracle, self._are_links_healthy)
-        self._host_disks = DiskChanges(world, self._processes, self._disks, oracle)
-        if len(world.names) > len(world.counts):
-            world.schedule.callLater(0.0, SimulatedSupervisor(world, self._processes, oracle).look)
-        self._active: dict[int, PlannedFault] = {}
+        self._links = LinkFaultInjector(world)
+        self._processes = ProcessFaultInjector(world, self._update_fault_free_times)
+        self._disks = DiskFaultInjector(world, self._processes, oracle)
+        self._rings = RingChangeInjector(
+            world, self._processes, self._disks, oracle, self._are_links_healthy
+        )
+        self._host_disks = DiskChangeInjector(world, self._processes, self._disks, oracle)
+        if len(world.names) > len(world.process_counts):
+            world.schedule.callLater(
+                0.0, SimulatedSupervisor(world, self._processes, oracle).reconcile
+            )
+        self._active_faults: dict[int, PlannedFault] = {}
         """The faults in progress, by number."""
-        self._numbers = count()
-        self._healed = False
-        self._back: list[str] = []
+        self._fault_ids = count()
+        self._is_healed = False
+        self._returning_nodes: list[str] = []
         """Nodes whose network partition has healed, but which no peer has marked as up yet."""
-        self._held: list[SimulatedDrive] = []
-        """Disks that `heal()` has stalled to delay hinted handoff. `release()` resumes them."""
-        self.injected: Counter[str] = Counter()
+        self._stalled_drives: list[SimulatedDrive] = []
+        """Disks that `heal()` has stalled to delay hinted handoff. `release_disks()` resumes them."""
+        self.injected_counts: Counter[str] = Counter()
         """The number of faults that had an effect, by kind."""
 
-    def begin(self, faults: Iterable[PlannedFault]) -> None:
+    def schedule_faults(self, faults: Iterable[PlannedFault]) -> None:
         """Schedule faults relative to the current time."""
         for fault in faults:
-            self._world.schedule.callLater(fault.at, self._begin, next(self._numbers), fault)
+            self._world.schedule.callLater(
+                fault.at, self._begin_fault, next(self._fault_ids), fault
+            )
 
-    def cut_off(self) -> tuple[str, ...]:
+    def isolated_minority(self) -> tuple[str, ...]:
         """Return the isolated minority if a partition is the only active fault, otherwise ()."""
-        active_faults = list(self._active.values())
+        active_faults = list(self._active_faults.values())
         if (
             len(active_faults) != 1
             or active_faults[0].kind != "partition"
-            or self._processes.rising
+            or self._processes.pending_starts
         ):
             return ()
-        members = self._world.present()
+        members = self._world.present_nodes()
         isolated_nodes = tuple([name for name in active_faults[0].targets if name in members])
         return isolated_nodes if _is_minority(isolated_nodes, members) else ()
 
     def heal(self) -> None:
         """End all faults, cancel future ones, and restart all nodes.
 
-        The disks of returning minority nodes are stalled until `release`. This delays hinted
+        The disks of returning minority nodes are stalled until `release_disks`. This delays hinted
         handoff, so that the oracle can check reads while hints are pending.
         """
-        self._healed = True
-        names = self._world.present()
-        partitions = [f.targets for f in self._active.values() if f.kind == "partition"]
+        self._is_healed = True
+        names = self._world.present_nodes()
+        partitions = [f.targets for f in self._active_faults.values() if f.kind == "partition"]
         minorities = [
             targets if _is_minority(targets, names) else sorted(set(names) - set(targets))
             for targets in (
                 [name for name in partition if name in names] for partition in partitions
             )
         ]
-        for fault_id in list(self._active):
-            self._end(fault_id)
+        for fault_id in list(self._active_faults):
+            self._end_fault(fault_id)
         for name in names:
-            self._processes.rise(name)
-        self._back = list(dict.fromkeys(name for minority in minorities for name in minority))
-        self._hold()
+            self._processes.start_node(name)
+        self._returning_nodes = list(
+            dict.fromkeys(name for minority in minorities for name in minority)
+        )
+        self._stall_returning_disks()
         self._update_fault_free_times()
 
-    def _hold(self) -> None:
+    def _stall_returning_disks(self) -> None:
         """Stall the disk of each returning node as soon as a peer sees it as up."""
         world = self._world
-        self._back = [name for name in self._back if name not in world.absent]
-        for name in list(self._back):
+        self._returning_nodes = [name for name in self._returning_nodes if name not in world.absent]
+        for name in list(self._returning_nodes):
             other_hosts = [h for h in world.hosts.values() if host_of(h.name) != host_of(name)]
             peers = [h.node for h in other_hosts if h.node is not None]
             drive = world.hosts[name].drive
             if drive.is_open and any(node.view.is_healthy(name) for node in peers):
-                self._back.remove(name)
-                self._held.append(drive)
+                self._returning_nodes.remove(name)
+                self._stalled_drives.append(drive)
                 drive.stalled = True
-        if self._back:
-            world.schedule.callLater(HOLD_S, self._hold)
+        if self._returning_nodes:
+            world.schedule.callLater(RETURN_POLL_S, self._stall_returning_disks)
 
-    def release(self) -> None:
+    def release_disks(self) -> None:
         """Resume the disks that `heal` stalled."""
-        self._back.clear()
-        for drive in self._held:
+        self._returning_nodes.clear()
+        for drive in self._stalled_drives:
             drive.stalled = False
-        self._held.clear()
+        self._stalled_drives.clear()
         self._update_fault_free_times()
 
-    def rot(self) -> None:
+    def inject_bit_rot(self) -> None:
         """Flip bits in data that no client reads any more, so that only a scrub can find them."""
-        self._disks.rot()
+        self._disks.inject_bit_rot()
 
     @property
-    def calm(self) -> bool:
+    def is_fault_free(self) -> bool:
         """Return True if all faults are over and all nodes are started. Disks may still stall."""
-        return not self._active and not self._processes.rising
+        return not self._active_faults and not self._processes.pending_starts
 
     def _are_links_healthy(self) -> bool:
-        return not any(fault.kind in LINK_KINDS for fault in self._active.values())
+        return not any(fault.kind in LINK_KINDS for fault in self._active_faults.values())
 
-    def _part(self, kind: str) -> Links | Processes | Disks | Rings | DiskChanges:
+    def _injector_for(
+        self, kind: str
+    ) -> (
+        LinkFaultInjector
+        | ProcessFaultInjector
+        | DiskFaultInjector
+        | RingChangeInjector
+        | DiskChangeInjector
+    ):
         if kind in LINK_KINDS:
             return self._links
         if kind in RING_KINDS:
@@ -331,8 +351,8 @@ class Faults:
             return self._host_disks
         return self._processes if kind in PROCESS_KINDS else self._disks
 
-    def _begin(self, fault_id: int, fault: PlannedFault) -> None:
-        if self._healed:
+    def _begin_fault(self, fault_id: int, fault: PlannedFault) -> None:
+        if self._is_healed:
             return
         trace = self._world.trace
         target_list = ", ".join(fault.targets)
@@ -340,34 +360,38 @@ class Faults:
             trace.add(
                 "fault", f"{fault.kind} {target_list} {fault.amount:g} for {fault.seconds:g} s"
             )
-        self._active[fault_id] = fault
+        self._active_faults[fault_id] = fault
         self._update_fault_free_times()
-        skip_reason = self._part(fault.kind).begin(fault_id, fault)
+        skip_reason = self._injector_for(fault.kind).begin(fault_id, fault)
         if skip_reason:
             trace.add("fault", f"{fault.kind} {target_list} skipped: {skip_reason}")
-            del self._active[fault_id]
+            del self._active_faults[fault_id]
         else:
-            self.injected[fault.kind] += 1
-            self._world.schedule.callLater(fault.seconds, self._end, fault_id)
+            self.injected_counts[fault.kind] += 1
+            self._world.schedule.callLater(fault.seconds, self._end_fault, fault_id)
         self._update_fault_free_times()
 
-    def _end(self, fault_id: int) -> None:
-        fault = self._active.get(fault_id)
+    def _end_fault(self, fault_id: int) -> None:
+        fault = self._active_faults.get(fault_id)
         if fault is None:
             return
         self._world.trace.add("fault", f"{fault.kind} {', '.join(fault.targets)} is over")
-        self._part(fault.kind).end(fault_id)
-        del self._active[fault_id]
+        self._injector_for(fault.kind).end(fault_id)
+        del self._active_faults[fault_id]
         self._update_fault_free_times()
 
     def _update_fault_free_times(self) -> None:
         """Update the start times of the fault-free and crash-only periods. Disk stalls are
         faults."""
-        if not self.calm or self._back or self._held:
+        if not self.is_fault_free or self._returning_nodes or self._stalled_drives:
             self._world.calm_since = None
         elif self._world.calm_since is None:
             self._world.calm_since = self._world.schedule.now
-        if self._back or self._held or any(f.kind not in CRASHES for f in self._active.values()):
+        if (
+            self._returning_nodes
+            or self._stalled_drives
+            or any(f.kind not in CRASH_KINDS for f in self._active_faults.values())
+        ):
             self._world.only_crashes_since = None
         elif self._world.only_crashes_since is None:
             self._world.only_crashes_since = self._world.schedule.now

@@ -46,16 +46,16 @@ LINK_KINDS = {
 FIREWALLS = ("port_closed", "port_refuses", "calls_blocked", "udp_closed")
 """Fault types that block only some of a node's peer traffic."""
 
-CUTTING = frozenset(("partition", "one_way", "bridge", "client_cut"))
+CUTTING_KINDS = frozenset(("partition", "one_way", "bridge", "client_cut"))
 """Fault types that block all traffic on a link."""
 
 
-class Links:
+class LinkFaultInjector:
     def __init__(self, world: World) -> None:
         self._world = world
-        self._on: dict[Link, dict[int, PlannedFault]] = {}
+        self._active_faults: dict[Link, dict[int, PlannedFault]] = {}
         """Each link's active faults, by fault number."""
-        self._own: dict[Link, tuple[float, float, float]] = {}
+        self._baselines: dict[Link, tuple[float, float, float]] = {}
         """Each link's baseline latency, jitter and bandwidth."""
 
     def begin(self, fault_id: int, fault: PlannedFault) -> str:
@@ -63,53 +63,53 @@ class Links:
         if not any(self._world.hosts[name].node for name in fault.targets):
             return f"{', '.join(fault.targets)} down"
         if fault.kind in ("reset", "half_open"):
-            return self._break(fault)
-        links = self._paths(fault)
+            return self._break_connections(fault)
+        links = self._affected_links(fault)
         for link in links:
-            self._own.setdefault(link, (link.latency, link.jitter, link.bandwidth))
-            self._on.setdefault(link, {})[fault_id] = fault
-            self._follow(link)
+            self._baselines.setdefault(link, (link.latency, link.jitter, link.bandwidth))
+            self._active_faults.setdefault(link, {})[fault_id] = fault
+            self._apply_faults(link)
         for name in fault.targets if fault.kind == "port_refuses" else ():
             self._reset_accepted(name)
         return "" if links else "no such path"
 
     def end(self, fault_id: int) -> None:
-        for link, faults in self._on.items():
+        for link, faults in self._active_faults.items():
             if faults.pop(fault_id, None) is not None:
-                self._follow(link)
+                self._apply_faults(link)
 
-    def _follow(self, link: Link) -> None:
+    def _apply_faults(self, link: Link) -> None:
         """Recompute a link's state from its baseline and its active faults."""
         was_blocked = link.cut or link.stalled or link.firewall
-        link.latency, link.jitter, link.bandwidth = self._own[link]
+        link.latency, link.jitter, link.bandwidth = self._baselines[link]
         delivery_rate = 1.0
-        link.twice = 0.0
-        for fault in self._on[link].values():
+        link.duplication = 0.0
+        for fault in self._active_faults[link].values():
             if fault.kind == "loss":
                 delivery_rate *= 1.0 - fault.amount
             elif fault.kind == "doubling":
-                link.twice = max(link.twice, fault.amount)
+                link.duplication = max(link.duplication, fault.amount)
             elif fault.kind == "latency":
                 link.latency += fault.amount
                 link.jitter += fault.amount
             elif fault.kind == "bandwidth":
                 link.bandwidth = min(link.bandwidth, fault.amount)
-        kinds = {fault.kind for fault in self._on[link].values()}
+        kinds = {fault.kind for fault in self._active_faults[link].values()}
         link.firewall = "refuse" if "port_refuses" in kinds else ""
         if kinds & {"port_closed", "calls_blocked"}:
             link.firewall = "drop"
         link.loss = 1.0 if "udp_closed" in kinds else 1.0 - delivery_rate
-        link.cut = bool(kinds & CUTTING)
+        link.cut = bool(kinds & CUTTING_KINDS)
         link.holding = "hold" in kinds
         link.stalled = link.holding or "stream_stall" in kinds
         if not link.holding and not link.cut:
-            self._world.network.let_go(link)
+            self._world.network.release_packets(link)
         if was_blocked and not link.cut and not link.stalled:
             self._world.network.open(link)
 
     # Targets.
 
-    def _paths(self, fault: PlannedFault) -> list[Link]:
+    def _affected_links(self, fault: PlannedFault) -> list[Link]:
         """Return the one-way links that a fault affects."""
         network = self._world.network
         nodes = self._world.hosts
@@ -122,12 +122,12 @@ class Links:
         if fault.kind in ("partition", "bridge"):
             return network.paths_both_ways(ips[1:] if fault.kind == "bridge" else ips, other_ips)
         if fault.kind == "client_cut":
-            return self._to_client(ips[0], fault.amount)
+            return self._client_links(ips[0], fault.amount)
         if len(ips) == 1:
             return network.paths_both_ways(ips, list(network.machines))
         return network.paths(ips, ips)
 
-    def _to_client(self, node_ip: str, amount: float) -> list[Link]:
+    def _client_links(self, node_ip: str, amount: float) -> list[Link]:
         """Return the paths between a node and one client, which `amount` (0 to 1) selects."""
         network = self._world.network
         node_ips = {host.machine.ip for host in self._world.hosts.values()}
@@ -139,17 +139,17 @@ class Links:
 
     # Connections.
 
-    def _break(self, fault: PlannedFault) -> str:
+    def _break_connections(self, fault: PlannedFault) -> str:
         """Break the connections between two nodes. A half-open fault notifies only the first
         node."""
         network = self._world.network
         first_machine, second_machine = (self._world.hosts[name].machine for name in fault.targets)
-        endpoints = network.between(first_machine, second_machine)
+        endpoints = network.endpoints_between(first_machine, second_machine)
         if fault.kind == "reset":
-            endpoints += network.between(second_machine, first_machine)
+            endpoints += network.endpoints_between(second_machine, first_machine)
         for endpoint in endpoints:
-            endpoint.out.drop()
-            endpoint.lost(ConnectionLost())
+            endpoint.outbound.drop()
+            endpoint.fail_connection(ConnectionLost())
         return "" if endpoints else "no connections"
 
     def _reset_accepted(self, name: str) -> None:
@@ -157,6 +157,6 @@ class Links:
         hosts = self._world.hosts
         network = self._world.network
         for peer in hosts.values():
-            for endpoint in network.between(peer.machine, hosts[name].machine):
+            for endpoint in network.endpoints_between(peer.machine, hosts[name].machine):
                 if not endpoint.is_server:
-                    endpoint.lost(ConnectionLost())
+                    endpoint.fail_connection(ConnectionLost())

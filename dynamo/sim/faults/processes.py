@@ -31,130 +31,136 @@ RESTART_S = 1.0
 """Restart delay after an exit or a failed start."""
 
 
-class Processes:
+class ProcessFaultInjector:
     """Injects process and clock faults. Calls `on_change` after starting a node."""
 
     def __init__(self, world: World, on_change: Callable[[], None]) -> None:
         self._world = world
-        self._changed = on_change
-        self.owner: dict[str, int] = {}
+        self._on_change = on_change
+        self.held_down_by: dict[str, int] = {}
         """Maps each node that a fault holds down to the id of that fault."""
-        self.rising: dict[str, None] = {}
+        self.pending_starts: dict[str, None] = {}
         """The nodes that should run but have not started yet."""
-        self._on: dict[int, PlannedFault] = {}
-        self._starts: dict[tuple[int, str], int] = {}
+        self._active_faults: dict[int, PlannedFault] = {}
+        self._starts_at_fault: dict[tuple[int, str], int] = {}
         """Each node's start count when a fault began, which identifies the affected process."""
-        self._asked: dict[str, int] = {}
+        self._starts_at_stop: dict[str, int] = {}
         """Each node's start count when its graceful shutdown was requested."""
 
-    def free(self, fault: PlannedFault) -> list[Host]:
+    def available_targets(self, fault: PlannedFault) -> list[Host]:
         """Return a fault's targets that are running and not being stopped by another fault."""
         hosts = [self._world.hosts[name] for name in fault.targets]
         return [
             host
             for host in hosts
-            if host.node is not None and host.node.running and host.name not in self.owner
+            if host.node is not None and host.node.running and host.name not in self.held_down_by
         ]
 
     def begin(self, fault_id: int, fault: PlannedFault) -> str:
         """Inject a fault. Return "", or the reason why it was skipped."""
-        hosts = self.free(fault)
+        hosts = self.available_targets(fault)
         if not hosts or (len(hosts) < 2 and fault.kind == "crash_many"):
             return f"{', '.join(fault.targets)} down"
-        self._on[fault_id] = fault
+        self._active_faults[fault_id] = fault
         if fault.kind.startswith("clock"):  # The processes of a host have one clock.
             hosts = [self._world.hosts[name] for name in fault.targets]
         for host in hosts:
-            self._starts[fault_id, host.name] = host.starts
-            self._begin(fault_id, fault, host)
+            self._starts_at_fault[fault_id, host.name] = host.start_count
+            self._begin_on_host(fault_id, fault, host)
         return ""
 
-    def _begin(self, fault_id: int, fault: PlannedFault, host: Host) -> None:
+    def _begin_on_host(self, fault_id: int, fault: PlannedFault, host: Host) -> None:
         kind = fault.kind
         if kind in ("pause", "slow"):
-            self._follow(host)
+            self._apply_faults(host)
         elif kind == "clock_jump":
-            host.wall.jump(fault.amount)
+            host.wall_clock.jump(fault.amount)
         elif kind == "clock_drift":
-            host.wall.drift(fault.amount)
+            host.wall_clock.drift(fault.amount)
         else:
             self.take_down(fault_id, host.name, kind, fault.amount)
             if kind == "relapse":
                 schedule = self._world.schedule
                 restart_delay_s = min(RESTART_S, fault.seconds / 2)
                 schedule.callLater(
-                    restart_delay_s, self._come_back, fault_id, host.name, fault.amount
+                    restart_delay_s, self._restart_briefly, fault_id, host.name, fault.amount
                 )
 
     def take_down(self, fault_id: int, name: str, fault_kind: str, amount: float = 1.0) -> None:
         """Terminate a node and hold it down until the fault ends."""
-        self.owner[name] = fault_id
+        self.held_down_by[name] = fault_id
         if fault_kind == "stop":
-            self._asked[name] = self._world.hosts[name].starts
+            self._starts_at_stop[name] = self._world.hosts[name].start_count
             self._world.stop(name)
         elif fault_kind == "kill" or (fault_kind == "crash_many" and amount < 0.5):
             self._world.kill(name)
         else:
             self._world.cut_power(name)
 
-    def _come_back(self, fault_id: int, name: str, uptime_s: float) -> None:
+    def _restart_briefly(self, fault_id: int, name: str, uptime_s: float) -> None:
         """Restart a node during a repeated power failure, and cut its power again after
         `uptime_s`."""
-        if self.owner.get(name) == fault_id and self._world.start(name):
-            starts = self._world.hosts[name].starts
-            self._world.schedule.callLater(uptime_s, self._go_again, fault_id, name, starts)
+        if self.held_down_by.get(name) == fault_id and self._world.start(name):
+            starts = self._world.hosts[name].start_count
+            self._world.schedule.callLater(uptime_s, self._repeat_power_cut, fault_id, name, starts)
 
-    def _go_again(self, fault_id: int, name: str, starts: int) -> None:
+    def _repeat_power_cut(self, fault_id: int, name: str, starts: int) -> None:
         host = self._world.hosts[name]
-        if self.owner.get(name) == fault_id and host.node is not None and host.starts == starts:
+        if (
+            self.held_down_by.get(name) == fault_id
+            and host.node is not None
+            and host.start_count == starts
+        ):
             self._world.cut_power(name)
 
     def end(self, fault_id: int) -> None:
-        fault = self._on.pop(fault_id, None)
+        fault = self._active_faults.pop(fault_id, None)
         if fault is not None:
             for name in fault.targets:
                 host = self._world.hosts[name]
                 if fault.kind in ("pause", "slow"):
-                    self._follow(host)
+                    self._apply_faults(host)
                 elif fault.kind.startswith("clock"):
                     self._set_clock(host)
         self.restart_nodes_of(fault_id)
 
     def restart_nodes_of(self, fault_id: int) -> None:
         """Restart the nodes that fault `fault_id` holds down."""
-        for name in [name for name, holder_id in self.owner.items() if holder_id == fault_id]:
-            del self.owner[name]
+        for name in [
+            name for name, holder_id in self.held_down_by.items() if holder_id == fault_id
+        ]:
+            del self.held_down_by[name]
             host = self._world.hosts[name]
-            if host.node is not None and self._asked.get(name) == host.starts:
+            if host.node is not None and self._starts_at_stop.get(name) == host.start_count:
                 self._world.kill(name)  # The graceful shutdown timed out.
-            self.rise(name)
+            self.start_node(name)
 
-    def rise(self, name: str) -> None:
+    def start_node(self, name: str) -> None:
         """Start a node, and try again until it runs. Ignore a node outside the cluster."""
         if name in self._world.absent:
-            self.rising.pop(name, None)
-            self._changed()
+            self.pending_starts.pop(name, None)
+            self._on_change()
             return
-        if self._world.hosts[name].node is None and name not in self.owner:
-            self.rising[name] = None
+        if self._world.hosts[name].node is None and name not in self.held_down_by:
+            self.pending_starts[name] = None
             if not self._world.start(name):
-                self._world.schedule.callLater(RESTART_S, self.rise, name)
+                self._world.schedule.callLater(RESTART_S, self.start_node, name)
                 return
-        self.rising.pop(name, None)
-        self._changed()
+        self.pending_starts.pop(name, None)
+        self._on_change()
 
-    def _follow(self, host: Host) -> None:
+    def _apply_faults(self, host: Host) -> None:
         """Set the state of a machine according to its active faults.
 
         A fault only affects the process that ran when the fault began.
         """
         faults = [
             fault
-            for fault_id, fault in self._on.items()
-            if self._starts.get((fault_id, host.name)) == host.starts
+            for fault_id, fault in self._active_faults.items()
+            if self._starts_at_fault.get((fault_id, host.name)) == host.start_count
         ]
         machine = host.machine
-        machine.burden = max((f.amount for f in faults if f.kind == "slow"), default=0.0)
+        machine.event_cost_s = max((f.amount for f in faults if f.kind == "slow"), default=0.0)
         is_paused = any(f.kind == "pause" for f in faults)
         if is_paused:
             machine.pause()
@@ -164,10 +170,10 @@ class Processes:
     def _set_clock(self, host: Host) -> None:
         """Reset a wall clock, then reapply the skew and drift of its active faults."""
         drift = jump_s = 0.0
-        for fault in self._on.values():
+        for fault in self._active_faults.values():
             if host.name in fault.targets:
                 drift += fault.amount if fault.kind == "clock_drift" else 0.0
                 jump_s += fault.amount if fault.kind == "clock_jump" else 0.0
-        host.wall.set_right()
-        host.wall.jump(jump_s)
-        host.wall.drift(drift)
+        host.wall_clock.synchronize()
+        host.wall_clock.jump(jump_s)
+        host.wall_clock.drift(drift)

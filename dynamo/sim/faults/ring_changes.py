@@ -16,9 +16,9 @@ import msgspec
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
-from dynamo.sim.faults.disks import Disks
-from dynamo.sim.faults.observer import Watched
-from dynamo.sim.faults.processes import RESTART_S, Processes
+from dynamo.sim.faults.disks import DiskFaultInjector
+from dynamo.sim.faults.observer import FaultObserver
+from dynamo.sim.faults.processes import RESTART_S, ProcessFaultInjector
 from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.reactor import Reactor
 
@@ -36,44 +36,44 @@ RING_KINDS = {
     "reweigh": "A node is stopped and started again with the weight `amount`.",
     "recount": "A host is stopped and started again with `amount` processes.",
 }
-COMING = frozenset(("join", "rejoin"))
-GOING = frozenset(("leave", "remove"))
+JOIN_KINDS = frozenset(("join", "rejoin"))
+LEAVE_KINDS = frozenset(("leave", "remove"))
 
-ACCEPTED = (200, 202)
-STAYING_MIN = 3
+ACCEPTED_STATUSES = (200, 202)
+RING_HOSTS_MIN = 3
 """Minimum number of hosts in the ring."""
 POLL_S = 0.5
 """The operator's polling interval."""
-ASK_S = 6.0
+REQUEST_TIMEOUT_S = 6.0
 """The operator's request timeout."""
 LINGER_S = 12.0
 """How long a timed-out operator request may still take effect."""
-BACK_S = 8.0
+RETURN_WATCH_S = 8.0
 """How long a removed node is monitored after restarting with its old disk."""
 
 
 @attrs.define(eq=False)
-class _Change:
+class _RingChangeState:
     """The progress of one injected ring change."""
 
     fault: PlannedFault
-    layout: int
+    layout_version: int
     """The version of the layout when the change began."""
-    over: bool = False
+    is_expired: bool = False
     """True once the planned duration has expired."""
-    accepted: bool = False
-    cancelled: bool = False
-    asking: bool = False
+    is_accepted: bool = False
+    is_cancelled: bool = False
+    is_requesting: bool = False
     """True while an operator request is in flight."""
-    back_since: float | None = None
+    returned_at: float | None = None
     """The time at which a removed node came back with its old disk."""
     hints: tuple[bytes, ...] = ()
     """Keys of the hints that a removed node had on its disk when it came back."""
-    ended: float = float("inf")
+    expired_at: float = float("inf")
     """When the planned duration expired."""
 
 
-class Rings:
+class RingChangeInjector:
     """Injects ring changes, and checks that removed nodes serve no requests.
 
     `links_healthy()` returns True if no network fault is active.
@@ -82,9 +82,9 @@ class Rings:
     def __init__(
         self,
         world: World,
-        processes: Processes,
-        disks: Disks,
-        oracle: Watched,
+        processes: ProcessFaultInjector,
+        disks: DiskFaultInjector,
+        oracle: FaultObserver,
         links_healthy: Callable[[], bool],
     ) -> None:
         self._world = world
@@ -92,41 +92,45 @@ class Rings:
         self._disks = disks
         self._oracle = oracle
         self._links_healthy = links_healthy
-        self._on: dict[int, _Change] = {}
-        self._caller: HttpClient | None = None
+        self._changes: dict[int, _RingChangeState] = {}
+        self._http_client: HttpClient | None = None
 
     def begin(self, fault_id: int, fault: PlannedFault) -> str:
         """Start a ring change. Return "", or the reason why it was skipped."""
-        if not self._world.changing:
+        if not self._world.has_ring_changes:
             return "the ring does not change in this run"
-        change = _Change(fault, self._oracle.layout.version)
-        begin = self._come if fault.kind in COMING else self._take
+        change = _RingChangeState(fault, self._oracle.layout.version)
+        begin = self._begin_join if fault.kind in JOIN_KINDS else self._begin_member_change
         skip_reason = begin(fault_id, change)
         if not skip_reason:
-            self._on[fault_id] = change
+            self._changes[fault_id] = change
             self._world.schedule.callLater(POLL_S, self._poll, fault_id)
         return skip_reason
 
     def end(self, fault_id: int) -> None:
         """Stop sending requests for a ring change whose planned duration has expired."""
-        change = self._on.get(fault_id)
-        if change is None or change.over:
+        change = self._changes.get(fault_id)
+        if change is None or change.is_expired:
             return
-        change.over = True
-        change.ended = self._world.schedule.now
+        change.is_expired = True
+        change.expired_at = self._world.schedule.now
         name = change.fault.targets[0]
         kind = change.fault.kind
         host = self._world.hosts[name]
         self._check_no_handoff(change, host)
-        if change.back_since is not None and host.node is not None:
+        if change.returned_at is not None and host.node is not None:
             self._world.kill(name)
-        if kind == "replace" and self._processes.owner.get(name) == fault_id and host.node is None:
-            self._empty(name)
+        if (
+            kind == "replace"
+            and self._processes.held_down_by.get(name) == fault_id
+            and host.node is None
+        ):
+            self._wipe_host(name)
         self._processes.restart_nodes_of(fault_id)
 
     # Nodes that join.
 
-    def _come(self, fault_id: int, change: _Change) -> str:
+    def _begin_join(self, fault_id: int, change: _RingChangeState) -> str:
         world = self._world
         fault = change.fault
         spare_hosts = [name for name in fault.targets if self._is_spare(name)]
@@ -134,37 +138,46 @@ class Rings:
             return f"{', '.join(fault.targets)} are in the cluster already"
         for name in spare_hosts:
             world.admit(name)
-            self._oracle.joins(name)
-            self._processes.rise(name)
+            self._oracle.track_node(name)
+            self._processes.start_node(name)
         if fault.kind == "rejoin":
-            world.schedule.callLater(fault.amount, self._crash, fault_id, spare_hosts[0])
+            world.schedule.callLater(
+                fault.amount, self._crash_joining_node, fault_id, spare_hosts[0]
+            )
         return ""
 
     def _is_spare(self, name: str) -> bool:
         """Return True if a host is outside the cluster and not in use."""
         world = self._world
-        return not world.present_of(name) and not any(
-            host.node is not None or host.drive.is_open or host.name in self._processes.owner
+        return not world.present_processes(name) and not any(
+            host.node is not None or host.drive.is_open or host.name in self._processes.held_down_by
             for host in map(world.hosts.__getitem__, world.processes_of(name))
         )
 
-    def _crash(self, fault_id: int, name: str) -> None:
-        change = self._on.get(fault_id)
+    def _crash_joining_node(self, fault_id: int, name: str) -> None:
+        change = self._changes.get(fault_id)
         host = self._world.hosts[name]
-        if change is None or change.over or host.node is None or name in self._processes.owner:
+        if (
+            change is None
+            or change.is_expired
+            or host.node is None
+            or name in self._processes.held_down_by
+        ):
             return
         self._processes.take_down(fault_id, name, "power_cut")
         self._world.schedule.callLater(RESTART_S, self._processes.restart_nodes_of, fault_id)
 
     # Nodes that leave, are removed or replaced, or change weight.
 
-    def _take(self, fault_id: int, change: _Change) -> str:
+    def _begin_member_change(self, fault_id: int, change: _RingChangeState) -> str:
         fault = change.fault
         name = fault.targets[0]
         world = self._world
         layout = self._oracle.layout
-        members = world.present_of(name)
-        available_targets = self._processes.free(attrs.evolve(fault, targets=tuple(members)))
+        members = world.present_processes(name)
+        available_targets = self._processes.available_targets(
+            attrs.evolve(fault, targets=tuple(members))
+        )
         remaining_hosts = [
             h for h in hosts_of(m.name for m in layout.next_members) if not self._is_leaving(h)
         ]
@@ -174,13 +187,13 @@ class Rings:
             or not layout.in_ring(name)
         ):
             return f"{name} down or not in the ring"
-        if fault.kind == "recount" and world.disks[name].listed:
+        if fault.kind == "recount" and world.disks[name].entries:
             return f"{name} has a process for each disk"
-        if fault.kind in GOING and len(remaining_hosts) <= STAYING_MIN:
+        if fault.kind in LEAVE_KINDS and len(remaining_hosts) <= RING_HOSTS_MIN:
             return "too few members would stay"
         if fault.kind == "remove" and not self._is_majority_up(layout, name):
             return "too few members are up"
-        if fault.kind in ("remove", "replace") and not self._disks.may_damage(name):
+        if fault.kind in ("remove", "replace") and not self._disks.claim_damage(name):
             return "another disk has not recovered yet"
         if fault.kind in ("remove", "replace"):
             for member in members:
@@ -188,23 +201,23 @@ class Rings:
         elif fault.kind in ("reweigh", "recount"):
             weight = world.hosts[name].config.node.weight
             if fault.kind == "recount":
-                world.counts[name] = int(fault.amount)
+                world.process_counts[name] = int(fault.amount)
             else:
                 weight = round(fault.amount, 1)
             for member in members:
                 self._processes.take_down(fault_id, member, "stop")
-                world.reweigh(member, weight)
+                world.set_weight(member, weight)
         return ""
 
     def _is_leaving(self, name: str) -> bool:
         """Return True if a member's decommission or removal is in progress or may still start."""
         now = self._world.schedule.now
         return any(
-            change.fault.kind in GOING
+            change.fault.kind in LEAVE_KINDS
             and name in change.fault.targets
-            and not change.cancelled
-            and change.ended + LINGER_S > now
-            for change in self._on.values()
+            and not change.is_cancelled
+            and change.expired_at + LINGER_S > now
+            for change in self._changes.values()
         )
 
     def _is_majority_up(self, layout: Layout, name: str) -> bool:
@@ -214,82 +227,84 @@ class Rings:
     # Driving a change in progress.
 
     def _poll(self, fault_id: int) -> None:
-        change = self._on[fault_id]
-        if change.over:
+        change = self._changes[fault_id]
+        if change.is_expired:
             return
         self._world.schedule.callLater(POLL_S, self._poll, fault_id)
         kind = change.fault.kind
         name = change.fault.targets[0]
         if kind == "leave":
-            self._have_leave(change, name)
+            self._drive_decommission(change, name)
         elif kind == "remove":
-            self._have_removed(fault_id, change, name)
+            self._drive_removal(fault_id, change, name)
         elif kind == "replace":
-            self._have_replaced(fault_id, name)
+            self._drive_replacement(fault_id, name)
 
-    def _have_replaced(self, fault_id: int, name: str) -> None:
-        if self._processes.owner.get(name) == fault_id and self._is_held_dead(name):
-            self._empty(name)
+    def _drive_replacement(self, fault_id: int, name: str) -> None:
+        if self._processes.held_down_by.get(name) == fault_id and self._is_seen_dead(name):
+            self._wipe_host(name)
             self._processes.restart_nodes_of(fault_id)
 
-    def _have_leave(self, change: _Change, name: str) -> None:
+    def _drive_decommission(self, change: _RingChangeState, name: str) -> None:
         def on_response(response: Response) -> None:
-            change.asking = False
-            if response.status in ACCEPTED and not change.accepted:
-                change.accepted = True
+            change.is_requesting = False
+            if response.status in ACCEPTED_STATUSES and not change.is_accepted:
+                change.is_accepted = True
                 if change.fault.amount < 0.3:
                     delay_s = change.fault.amount * 10.0
-                    self._world.schedule.callLater(delay_s, self._cancel, change, name)
+                    self._world.schedule.callLater(delay_s, self._cancel_decommission, change, name)
 
-        if not change.accepted and not change.asking and name not in self._world.absent:
-            change.asking = True
-            members = self._world.present_of(name)
-            coordinator = members[change.layout % len(members)]
-            self._ask(coordinator, b"/v1/cluster/leave", {"force": True}, on_response)
+        if not change.is_accepted and not change.is_requesting and name not in self._world.absent:
+            change.is_requesting = True
+            members = self._world.present_processes(name)
+            coordinator = members[change.layout_version % len(members)]
+            self._post_command(coordinator, b"/v1/cluster/leave", {"force": True}, on_response)
 
-    def _cancel(self, change: _Change, name: str) -> None:
+    def _cancel_decommission(self, change: _RingChangeState, name: str) -> None:
         def on_response(response: Response) -> None:
-            if response.status in ACCEPTED:
-                change.cancelled = True
+            if response.status in ACCEPTED_STATUSES:
+                change.is_cancelled = True
 
-        self._ask(name, b"/v1/cluster/leave", {"cancel": True}, on_response)
+        self._post_command(name, b"/v1/cluster/leave", {"cancel": True}, on_response)
 
-    def _have_removed(self, fault_id: int, change: _Change, name: str) -> None:
+    def _drive_removal(self, fault_id: int, change: _RingChangeState, name: str) -> None:
         def on_response(response: Response) -> None:
-            change.asking = False
-            change.accepted = change.accepted or response.status in ACCEPTED
+            change.is_requesting = False
+            change.is_accepted = change.is_accepted or response.status in ACCEPTED_STATUSES
 
         if name in self._world.absent:
-            self._bring_back(fault_id, change, name)
-        elif not change.accepted and not change.asking and self._is_held_dead(name):
+            self._restart_removed_node(fault_id, change, name)
+        elif not change.is_accepted and not change.is_requesting and self._is_seen_dead(name):
             peers = [n for n in self._world.running() if host_of(n) != name]
             coordinators = [n for n in peers if n in self._world.members]
             if coordinators:
-                change.asking = True
+                change.is_requesting = True
                 body = {"name": name, "force": True, "accept_loss": True}
-                self._ask(
+                self._post_command(
                     coordinators[fault_id % len(coordinators)],
                     b"/v1/cluster/remove",
                     body,
                     on_response,
                 )
 
-    def _is_held_dead(self, name: str) -> bool:
+    def _is_seen_dead(self, name: str) -> bool:
         """Return True if every other running node counts all processes of a host as dead."""
         members = self._world.processes_of(name)
         views = [
             h.node.view for h in self._world.hosts.values() if h.node and h.name not in members
         ]
-        return not any(view.is_healthy(n) or view.is_doubtful(n) for view in views for n in members)
+        return not any(
+            view.is_healthy(n) or view.is_suspected(n) for view in views for n in members
+        )
 
-    def _empty(self, name: str) -> None:
-        for member in dict.fromkeys((name, *self._world.present_of(name))):
+    def _wipe_host(self, name: str) -> None:
+        for member in dict.fromkeys((name, *self._world.present_processes(name))):
             self._world.hosts[member].drive.wipe()
-            self._oracle.spoiled(member)
+            self._oracle.record_data_loss(member)
 
     # Checks of a removed node that comes back with its old disk.
 
-    def _bring_back(self, fault_id: int, change: _Change, name: str) -> None:
+    def _restart_removed_node(self, fault_id: int, change: _RingChangeState, name: str) -> None:
         """Start a removed node with its old disk, and check that it does not serve."""
         if change.fault.amount >= 0.6:
             return
@@ -297,61 +312,63 @@ class Rings:
         host = self._world.hosts[name]
         now = world.schedule.now
         self._check_no_handoff(change, host)
-        if change.back_since is None:
-            if self._processes.owner.get(name) == fault_id and host.node is None:
-                change.back_since = now
-                change.hints = _hints(host)
+        if change.returned_at is None:
+            if self._processes.held_down_by.get(name) == fault_id and host.node is None:
+                change.returned_at = now
+                change.hints = _hint_keys(host)
                 world.start(name)
-        elif now > change.back_since + BACK_S:
+        elif now > change.returned_at + RETURN_WATCH_S:
             if host.node is not None:
                 world.kill(name)
         elif host.node is None:
-            self._must_not_start(host)
-        elif not change.asking:
-            self._must_not_serve(change, host)
+            self._check_refuses_start(host)
+        elif not change.is_requesting:
+            self._check_refuses_requests(change, host)
 
-    def _must_not_start(self, host: Host) -> None:
+    def _check_refuses_start(self, host: Host) -> None:
         if not host.drive.is_open and self._world.start(host.name):
-            self._oracle.serves(
+            self._oracle.report_removed_serving(
                 f"{host.name} was told that it is not in the ring, and starts nevertheless"
             )
             self._world.kill(host.name)
 
-    def _must_not_serve(self, change: _Change, host: Host) -> None:
-        starts = host.starts
+    def _check_refuses_requests(self, change: _RingChangeState, host: Host) -> None:
+        starts = host.start_count
         were_links_healthy = self._links_healthy()
 
         def on_response(response: Response) -> None:
-            change.asking = False
-            is_undisturbed = were_links_healthy and self._links_healthy() and host.starts == starts
+            change.is_requesting = False
+            is_undisturbed = (
+                were_links_healthy and self._links_healthy() and host.start_count == starts
+            )
             if is_undisturbed and response.status and response.status < 500:
-                self._oracle.serves(
+                self._oracle.report_removed_serving(
                     f"{host.name} was removed, came back with its old disk, and answers "
                     f"{response.status} to a listing"
                 )
 
-        change.asking = True
+        change.is_requesting = True
         request = requests.get_page("fast", {"limit": "1", "r": "1"})
         self._send(host.name, request, on_response)
 
-    def _check_no_handoff(self, change: _Change, host: Host) -> None:
+    def _check_no_handoff(self, change: _RingChangeState, host: Host) -> None:
         """Report a removed node that delivers its old hints, which could resurrect deleted
         files."""
-        delivered_hints = set(change.hints) - set(_hints(host))
-        if delivered_hints and change.back_since is not None and host.name in self._world.absent:
+        delivered_hints = set(change.hints) - set(_hint_keys(host))
+        if delivered_hints and change.returned_at is not None and host.name in self._world.absent:
             change.hints = ()
-            self._oracle.serves(
+            self._oracle.report_removed_serving(
                 f"{host.name} was removed, came back with its old disk, and handed over "
                 f"{len(delivered_hints)} of its hints"
             )
 
     # Operator requests.
 
-    def _ask(
+    def _post_command(
         self, name: str, path: bytes, body: dict[str, Any], callback: Callable[[Response], None]
     ) -> None:
         def on_response(response: Response) -> None:
-            error_body = b"" if response.status in ACCEPTED else response.body
+            error_body = b"" if response.status in ACCEPTED_STATUSES else response.body
             detail = error_body.decode("utf-8", "replace")[:200]
             summary = f"{response.failed or response.status} {detail}"
             self._world.trace.add("operator", f"{path.decode()} {body} at {name}: {summary}")
@@ -360,11 +377,13 @@ class Rings:
         self._send(name, request_bytes(b"POST", path, [], msgspec.json.encode(body)), on_response)
 
     def _send(self, name: str, request: bytes, callback: Callable[[Response], None]) -> None:
-        if self._caller is None:
-            self._caller = HttpClient(Reactor(self._world.client_machine("operator", 200)))
-        deferred = self._caller.ask(self._world.address(name), request, seconds=ASK_S)
+        if self._http_client is None:
+            self._http_client = HttpClient(Reactor(self._world.client_machine("operator", 200)))
+        deferred = self._http_client.send(
+            self._world.address(name), request, timeout_s=REQUEST_TIMEOUT_S
+        )
         self._world.schedule.spawn(deferred.addCallback(callback))
 
 
-def _hints(host: Host) -> tuple[bytes, ...]:
+def _hint_keys(host: Host) -> tuple[bytes, ...]:
     return tuple(host.drive.view().keys("hints", b""))

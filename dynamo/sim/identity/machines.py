@@ -16,8 +16,8 @@ from dynamo.sim.world.disk import DriveSnapshot
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import World
 
-PATIENCE_S = 120.0
-REQUEST_S = 15.0
+WAIT_TIMEOUT_S = 120.0
+REQUEST_TIMEOUT_S = 15.0
 
 
 class Machines:
@@ -42,7 +42,7 @@ class Machines:
         host.config = config
         return self.world.start(host.name)
 
-    def form(self, machines: Sequence[int], prefix: str = "n") -> None:
+    def form_cluster(self, machines: Sequence[int], prefix: str = "n") -> None:
         """Bootstrap a cluster whose nodes are named from 1, and are all seeds."""
         for number, machine in enumerate(machines, 1):
             self.start(machine, f"{prefix}{number}", machines)
@@ -107,49 +107,55 @@ class Machines:
         )
 
     def await_health(self, machines: Sequence[int]) -> None:
-        if not self.world.run_until(lambda: self.is_healthy(machines), 0.5, PATIENCE_S):
+        if not self.world.run_until(lambda: self.is_healthy(machines), 0.5, WAIT_TIMEOUT_S):
             views = [self.view(machine) for machine in filter(self.is_running, machines)]
-            reasons = " ".join(view.why_not_joined() for view in views)
+            reasons = " ".join(view.not_joined_reason() for view in views)
             raise ScenarioFailure(f"The machines {machines} did not become healthy. {reasons}")
 
     def await_purge(self, machines: Sequence[int]) -> None:
         """Wait until these machines have no tombstone left."""
         tasks = [self.world.node(f"n{m}").background.tombstone_collector for m in machines]
-        self.until(lambda: not any(task.pending() for task in tasks), "Tombstones were not purged")
+        self.wait_until(
+            lambda: not any(task.pending() for task in tasks), "Tombstones were not purged"
+        )
 
-    def until(self, is_done: Callable[[], object], failure_message: str) -> None:
-        if not self.world.run_until(is_done, 0.5, PATIENCE_S):
-            raise ScenarioFailure(f"{failure_message} within {PATIENCE_S:g} s.")
+    def wait_until(self, is_done: Callable[[], object], failure_message: str) -> None:
+        if not self.world.run_until(is_done, 0.5, WAIT_TIMEOUT_S):
+            raise ScenarioFailure(f"{failure_message} within {WAIT_TIMEOUT_S:g} s.")
 
     # Requests. A path is "BUCKET/KEY".
 
     def create_bucket(self, machine: int, bucket: str, **properties: object) -> None:
         path = f"/v1/buckets/{bucket}".encode()
-        self._require(machine, request_bytes(b"PUT", path, [], msgspec.json.encode(properties)))
+        self._require_success(
+            machine, request_bytes(b"PUT", path, [], msgspec.json.encode(properties))
+        )
 
     def put(self, machine: int, path: str, body: bytes, **options: str) -> None:
-        self._require(machine, _on_object(b"PUT", path, options, body))
+        self._require_success(machine, _object_request(b"PUT", path, options, body))
 
     def delete(self, machine: int, path: str) -> None:
-        self._require(machine, _on_object(b"DELETE", path, {}))
+        self._require_success(machine, _object_request(b"DELETE", path, {}))
 
     def get(self, machine: int, path: str, **options: str) -> Response:
-        return self.send(machine, _on_object(b"GET", path, options))
+        return self.send(machine, _object_request(b"GET", path, options))
 
     def send(self, machine: int, request: bytes) -> Response:
         address = self.world.address(f"n{machine}")
         while True:  # Each attempt discards a keep-alive connection that a power cut has ended.
-            pending_response = self._client.ask(address, request, seconds=REQUEST_S, ending="close")
+            pending_response = self._client.send(
+                address, request, timeout_s=REQUEST_TIMEOUT_S, ending="close"
+            )
             if not (response := self.world.schedule.wait(pending_response)).stale:
                 return response
 
-    def _require(self, machine: int, request: bytes) -> None:
+    def _require_success(self, machine: int, request: bytes) -> None:
         response = self.send(machine, request)
         if response.failed or response.status >= 300:
             reason = response.failed or response.body.decode()
             raise ScenarioFailure(f"{request.splitlines()[0].decode()} failed: {reason}")
 
 
-def _on_object(method: bytes, path: str, options: dict[str, str], body: bytes = b"") -> bytes:
+def _object_request(method: bytes, path: str, options: dict[str, str], body: bytes = b"") -> bytes:
     bucket, _, key = path.partition("/")
-    return requests.on_object(method, bucket, key, options, [], body)
+    return requests.object_request(method, bucket, key, options, [], body)

@@ -15,7 +15,7 @@ from dynamo.sim.identity.machines import Machines
 from dynamo.sim.scenario_runner import ScenarioFailure
 
 MACHINES = 12
-NEIGHBOURS = (11, 12)
+FOREIGN_MACHINES = (11, 12)
 """The machines of a second cluster, which has the same node names."""
 
 BUCKETS = {"siblings": {}, "latest": {"conflicts": "latest", "quorum": "strict"}}
@@ -35,7 +35,7 @@ class IdentityRun:
 
     def run(self) -> None:
         """Run the scenario. Raise `ScenarioFailure` on a violation."""
-        self.machines.form(self._members)
+        self.machines.form_cluster(self._members)
         for bucket, properties in BUCKETS.items():
             self.machines.create_bucket(1, bucket, **properties)
         self._write_files()
@@ -59,9 +59,9 @@ class IdentityRun:
     def _return_replaced(self, old_machine: int) -> None:
         machines = self.machines
         machines.kill(old_machine)
-        new_machine = self._move(old_machine, self._find_spare())
+        new_machine = self._move_node(old_machine, self._find_spare())
         machines.restore(new_machine, None)
-        self._start(new_machine)
+        self._start_node(new_machine)
         self._change_files()
         stopped_machines = self.rng.choice(([], [new_machine], [new_machine], self._members))
         machines.kill(*stopped_machines)
@@ -71,8 +71,8 @@ class IdentityRun:
             if any(map(machines.is_running, self._members)):
                 self._pause()
         machines.await_health(self._members)
-        self._watch()
-        machines.until(
+        self._probe_deleted_files()
+        machines.wait_until(
             lambda: not machines.is_serving(old_machine), "The replaced node did not stop"
         )
         machines.kill(old_machine)
@@ -84,15 +84,17 @@ class IdentityRun:
         snapshot = machines.snapshot(original)
         machines.start(original)
         self._change_files()
-        if self._happens("the original is down"):
+        if self._draw_event("the original is down"):
             machines.kill(original)
         clone = self._find_spare()
         machines.restore(clone, snapshot)
-        machines.start(clone, self._name_of(original), self._members)
-        self._watch()
+        machines.start(clone, self._node_name(original), self._members)
+        self._probe_deleted_files()
         if not machines.is_running(original):
             machines.start(original)
-        machines.until(lambda: machines.view(clone).readiness.trouble, "The clone did not yield")
+        machines.wait_until(
+            lambda: machines.view(clone).readiness.stop_reason, "The clone did not yield"
+        )
         machines.kill(clone)
 
     def _roll_back(self, machine: int) -> None:
@@ -101,42 +103,44 @@ class IdentityRun:
         machines.start(machine)
         self._change_files()
         machines.restore(machine, snapshot)
-        if self._happens("restored in isolation"):
+        if self._draw_event("restored in isolation"):
             machines.isolate(machine, 15.0)
             machines.start(machine)
             machines.world.run_for(15.0)
-            machines.until(lambda: machines.view(machine).admission.generation, "No peer answered")
+            machines.wait_until(
+                lambda: machines.view(machine).admission.generation, "No peer answered"
+            )
         else:
             machines.start(machine)
-        if self._happens("crash during the review"):
+        if self._draw_event("crash during the review"):
             self._pause()
             machines.world.cut_power(f"n{machine}")
             machines.start(machine)
-        self._watch()
+        self._probe_deleted_files()
 
     def _unmount(self, machine: int) -> None:
         machines = self.machines
         volume = machines.snapshot(machine)
         machines.restore(machine, None)
-        self._start(machine)
+        self._start_node(machine)
         self._change_files()
         machines.restore(machine, volume)
         machines.start(machine)
-        self._watch()
+        self._probe_deleted_files()
 
     def _reuse_address(self, machine: int) -> None:
         machines = self.machines
-        machines.form(NEIGHBOURS)
-        machines.create_bucket(NEIGHBOURS[0], "foreign")
+        machines.form_cluster(FOREIGN_MACHINES)
+        machines.create_bucket(FOREIGN_MACHINES[0], "foreign")
         machines.world.run_for(3.0)
-        reused_machine = self.rng.choice(NEIGHBOURS)
-        (foreign_machine,) = set(NEIGHBOURS) - {reused_machine}
+        reused_machine = self.rng.choice(FOREIGN_MACHINES)
+        (foreign_machine,) = set(FOREIGN_MACHINES) - {reused_machine}
         snapshot = machines.snapshot(machine)
-        self._move(machine, reused_machine)
+        self._move_node(machine, reused_machine)
         machines.restore(reused_machine, snapshot)
-        self._start(reused_machine)
+        self._start_node(reused_machine)
         machines.world.run_for(self.rng.uniform(5, 25))
-        self._watch()
+        self._probe_deleted_files()
         if (
             machines.view(foreign_machine).layout.lineage
             == machines.view(reused_machine).layout.lineage
@@ -149,11 +153,11 @@ class IdentityRun:
     def _move_all(self, _: int) -> None:
         machines = self.machines
         snapshots = [machines.snapshot(machine) for machine in self._members]
-        self._members = self.rng.sample(range(1, NEIGHBOURS[0]), len(self._members))
+        self._members = self.rng.sample(range(1, FOREIGN_MACHINES[0]), len(self._members))
         for machine, snapshot in zip(self._members, snapshots, strict=True):
             machines.restore(machine, snapshot)
         for machine in self._shuffle(self._members):
-            self._start(machine)
+            self._start_node(machine)
             self._pause()
 
     def _restore_all(self, _: int) -> None:
@@ -178,18 +182,18 @@ class IdentityRun:
 
     # Steps.
 
-    def _name_of(self, machine: int) -> str:
+    def _node_name(self, machine: int) -> str:
         return f"n{self._members.index(machine) + 1}"
 
-    def _start(self, machine: int) -> None:
-        self.machines.start(machine, self._name_of(machine), self._members)
+    def _start_node(self, machine: int) -> None:
+        self.machines.start(machine, self._node_name(machine), self._members)
 
-    def _move(self, old_machine: int, new_machine: int) -> int:
+    def _move_node(self, old_machine: int, new_machine: int) -> int:
         self._members[self._members.index(old_machine)] = new_machine
         return new_machine
 
     def _find_spare(self) -> int:
-        return self.rng.choice([m for m in range(1, NEIGHBOURS[0]) if m not in self._members])
+        return self.rng.choice([m for m in range(1, FOREIGN_MACHINES[0]) if m not in self._members])
 
     def _write_files(self) -> None:
         for bucket in list(BUCKETS) * 3:
@@ -207,7 +211,7 @@ class IdentityRun:
         self.machines.await_purge(self._members)
         self._write_files()
 
-    def _watch(self) -> None:
+    def _probe_deleted_files(self) -> None:
         """Read deleted files through all running machines while the incident unfolds."""
         for _ in range(WATCHED_READS):
             running_machines = [m for m in range(1, MACHINES + 1) if self.machines.is_running(m)]
@@ -236,7 +240,7 @@ class IdentityRun:
     def _shuffle(self, machines: list[int]) -> list[int]:
         return self.rng.sample(machines, len(machines))
 
-    def _happens(self, event: str) -> bool:
+    def _draw_event(self, event: str) -> bool:
         if is_happening := self.rng.random() < 0.5:
             self.events.append(event)
         return is_happening

@@ -17,7 +17,7 @@ def main() -> int:
     parser.add_argument("--start", type=int, default=1, help="the first seed")
     parser.add_argument("--seed", type=int, help="run only this seed, and show each step")
     options = parser.parse_args()
-    node_logs.silence()
+    node_logs.silence_logs()
     seeds = (
         range(options.start, options.start + options.seeds)
         if options.seed is None
@@ -26,13 +26,13 @@ def main() -> int:
     failures = 0
     event_counts = Counter[str]()
     for seed in seeds:
-        scenario = MirrorRun(seed, say=None if options.seed is None else print)
+        scenario = MirrorRun(seed, log_line=None if options.seed is None else print)
         try:
             scenario.play()
         except MirrorViolation as violation:
             failures += 1
             print(f"Seed {seed} ({scenario.setup}): {violation}", flush=True)
-        event_counts += scenario.happened
+        event_counts += scenario.event_counts
     print(", ".join(f"{count} {event}" for event, count in sorted(event_counts.items())))
     print(f"{failures} of {len(seeds)} seeds have failed.")
     return int(failures > 0)

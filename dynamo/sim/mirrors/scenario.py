@@ -21,7 +21,7 @@ from dynamo.sim.node_logs import watching_logs
 from dynamo.sim.world.tally import Tally
 
 KEYS = "abcd"
-FAULTS = 3
+FAULTS_PER_RUN = 3
 
 SKEW_S = 0.2
 """Changes on different sites within this interval may be ordered either way."""
@@ -35,26 +35,26 @@ _ENCRYPTION = (
 
 
 @attrs.frozen
-class Setup:
+class MirrorSetup:
     """The randomly chosen configuration of a run."""
 
     size: int
     """Number of nodes in the source site."""
 
-    way: str
+    mode: str
     """Mirroring mode: `offers` (native protocol), `both ways` or `labels` (generic S3 target)."""
 
-    bucket: str
+    bucket_type: str
     """Bucket type: `plain`, `versions` (versioned) or `siblings` (retains concurrent writes)."""
 
     def __str__(self) -> str:
-        return f"{self.size} nodes, {self.way}, {self.bucket}"
+        return f"{self.size} nodes, {self.mode}, {self.bucket_type}"
 
 
 class MirrorRun:
     """The mirror simulation for one seed. `log_line` receives a line for each step."""
 
-    def __init__(self, seed: int, say: Callable[[str], object] | None = None) -> None:
+    def __init__(self, seed: int, log_line: Callable[[str], object] | None = None) -> None:
         self.rng = rng = Random(f"{seed}:mirrors")
         size = rng.choice((1, 1, 1, 3))
         mode = rng.choice(("offers", "labels") * 2 + ("both ways",))
@@ -62,15 +62,15 @@ class MirrorRun:
         bucket_types = ("plain", "plain", "versions") + ("siblings",) * (
             size == 1 and mode != "both ways"
         )
-        self.setup = Setup(size, mode, rng.choice(bucket_types))
+        self.setup = MirrorSetup(size, mode, rng.choice(bucket_types))
         self.world = TwoClusters(seed, size)
-        self.here = MirrorSite(self.world, self.world.names[:-1])
-        self.there = MirrorSite(self.world, self.world.names[-1:])
-        self.happened = Counter[str]()
-        self._say = say or (lambda line: None)
+        self.primary = MirrorSite(self.world, self.world.names[:-1])
+        self.secondary = MirrorSite(self.world, self.world.names[-1:])
+        self.event_counts = Counter[str]()
+        self._log_line = log_line or (lambda line: None)
         self._must_survive: dict[str, tuple[str, str]] = {}
         """The key and description of each body that must survive, by ETag."""
-        self._changed: dict[tuple[MirrorSite, str], float] = {}
+        self._changed_at: dict[tuple[MirrorSite, str], float] = {}
         """The time of the last change of each file at each site."""
         self._may_hold = False
 
@@ -81,90 +81,90 @@ class MirrorRun:
         gc.disable()
         try:
             with watching_logs(self.world, tally):
-                self._play()
+                self._run_steps()
         finally:
             gc.enable()
             if tally.violations:
-                raise MirrorViolation(tally.violations[0].text)
+                raise MirrorViolation(tally.violations[0].message)
 
-    def _play(self) -> None:
-        primary = self.here
-        secondary = self.there
+    def _run_steps(self) -> None:
+        primary = self.primary
+        secondary = self.secondary
         rng = self.rng
         self._log_step(str(self.setup))
         for site in (primary, secondary):
             site.start()
             self._make_bucket(site)
-        for source, target in self._mirrors():
+        for source, target in self._mirror_pairs():
             source.mirror_to(target)
-        self._work()
+        self._run_workload()
         self._take_snapshots(primary)
         self._take_snapshots(secondary)
-        rare_faults = (self._empty, self._rebuild, self._restart, self._fail_over)
-        for _ in range(FAULTS):
-            self._work()
-            self._check()
+        rare_faults = (self._wipe_secondary, self._rebuild_primary, self._restart, self._fail_over)
+        for _ in range(FAULTS_PER_RUN):
+            self._run_workload()
+            self._check_invariants()
             rng.choice((self._roll_back,) * 3 + rare_faults)()
             if rng.random() < 0.3:
                 self._take_snapshots(primary)
-        self._work()
+        self._run_workload()
         self.world.run_for(2)
-        self._check()
-        self._fetch()
-        self._check()
+        self._check_invariants()
+        self._resume_mirrors()
+        self._check_invariants()
 
     def _log_step(self, message: str) -> None:
-        self._say(f"{self.world.elapsed():7.2f} {message}")
+        self._log_line(f"{self.world.elapsed():7.2f} {message}")
 
     def _make_bucket(self, site: MirrorSite) -> None:
-        if self.setup.bucket == "siblings" and site is self.here:
-            site.call("PUT", f"/v1/buckets/{BUCKET}", {})
+        if self.setup.bucket_type == "siblings" and site is self.primary:
+            site.request_json("PUT", f"/v1/buckets/{BUCKET}", {})
         else:
-            site.call("PUT", f"/v1/buckets/{BUCKET}", {"conflicts": "latest"})
-        if self.setup.bucket == "versions":
-            site.insist("PUT", f"/{BUCKET}?versioning", _VERSIONING)
-        if self.setup.way == "labels" and site is self.there:
+            site.request_json("PUT", f"/v1/buckets/{BUCKET}", {"conflicts": "latest"})
+        if self.setup.bucket_type == "versions":
+            site.request_with_retries("PUT", f"/{BUCKET}?versioning", _VERSIONING)
+        if self.setup.mode == "labels" and site is self.secondary:
             # Stricter encryption on the target forces the generic S3 protocol.
-            site.insist("PUT", f"/{BUCKET}?encryption", _ENCRYPTION)
+            site.request_with_retries("PUT", f"/{BUCKET}?encryption", _ENCRYPTION)
 
-    def _mirrors(self) -> list[tuple[MirrorSite, MirrorSite]]:
-        pairs = [(self.here, self.there), (self.there, self.here)]
-        return pairs if self.setup.way == "both ways" else pairs[:1]
+    def _mirror_pairs(self) -> list[tuple[MirrorSite, MirrorSite]]:
+        pairs = [(self.primary, self.secondary), (self.secondary, self.primary)]
+        return pairs if self.setup.mode == "both ways" else pairs[:1]
 
     # Clients.
 
-    def _work(self) -> None:
+    def _run_workload(self) -> None:
         for _ in range(self.rng.randrange(2, 7)):
-            self._change(self.rng.choice(self._mirrors())[0])
+            self._change_file(self.rng.choice(self._mirror_pairs())[0])
             self.world.run_for(self.rng.choice((0.0, 0.05, 0.4)))
 
-    def _change(self, site: MirrorSite) -> None:
+    def _change_file(self, site: MirrorSite) -> None:
         rng = self.rng
-        has_versions = self.setup.bucket == "versions"
+        has_versions = self.setup.bucket_type == "versions"
         key = rng.choice(KEYS)
         roll = rng.random()
         versions = [version for version in site.list_versions(key) if version[0] == key]
-        self.happened["changes"] += 1
-        content = f"content {self.happened['changes']}"
+        self.event_counts["changes"] += 1
+        content = f"content {self.event_counts['changes']}"
         path = f"/{BUCKET}/{key}"
         if has_versions and versions and roll < 0.2:
             _, version_id, etag = rng.choice(versions)
-            self._release(lambda required_etag: required_etag == etag)
+            self._exempt_bodies(lambda required_etag: required_etag == etag)
             method = "DELETE"
             path = f"{path}?versionId={version_id}"
         else:
             method = "DELETE" if roll > 0.8 else "PUT"
             if not has_versions:
-                self._release(
+                self._exempt_bodies(
                     lambda required_etag: self._is_replaced(required_etag, key, site, versions)
                 )
         body = content.encode() if method == "PUT" else b""
-        response = site.ask(method, path, body, at=rng.choice(site.names))
+        response = site.request(method, path, body, coordinator=rng.choice(site.names))
         self._log_step(f"{site.names[0]}: {method} {path} {body.decode()}: {response.status}")
         now = self.world.schedule.now
-        other_site = self.there if site is self.here else self.here
-        is_tie = now - self._changed.get((other_site, key), 0.0) < SKEW_S and not has_versions
-        self._changed[site, key] = now
+        other_site = self.secondary if site is self.primary else self.primary
+        is_tie = now - self._changed_at.get((other_site, key), 0.0) < SKEW_S and not has_versions
+        self._changed_at[site, key] = now
         if method == "PUT" and response.status == 200 and not is_tie:
             self._must_survive[md5(body, usedforsecurity=False).hexdigest()] = (
                 key,
@@ -183,9 +183,9 @@ class MirrorRun:
             return required_key == key
         # When clients also write to the target, the last write wins.
         is_from_other = not description.startswith(site.url)
-        return is_from_other and (site is self.there or self.setup.way == "both ways")
+        return is_from_other and (site is self.secondary or self.setup.mode == "both ways")
 
-    def _release(self, is_exempt: Callable[[str], bool]) -> None:
+    def _exempt_bodies(self, is_exempt: Callable[[str], bool]) -> None:
         self._must_survive = {
             etag: origin for etag, origin in self._must_survive.items() if not is_exempt(etag)
         }
@@ -200,98 +200,102 @@ class MirrorRun:
             site.snapshots[name] = self.world.hosts[name].drive.snapshot()
             site.start()
             if len(site.names) > 1:
-                self._change(site)
+                self._change_file(site)
 
-    def _lose(self, site: MirrorSite, fault: str) -> None:
+    def _lose_site(self, site: MirrorSite, fault: str) -> None:
         """Kill a site that is about to lose its data, and exempt bodies that exist only there."""
         self._log_step(f"{site.names[0]} is {fault}")
-        self.happened[f"sites {fault}"] += 1
+        self.event_counts[f"sites {fault}"] += 1
         site.kill()
         self.world.run_for(self.rng.choice((0.2, 1.0, 3.0)))
-        surviving_etags = (self.there if site is self.here else self.here).etags()
-        self._release(lambda etag: etag not in surviving_etags)
+        surviving_etags = (self.secondary if site is self.primary else self.primary).etags()
+        self._exempt_bodies(lambda etag: etag not in surviving_etags)
 
     def _roll_back(self) -> None:
-        site = self.rng.choice((self.here, self.here, self.here, self.there))
-        self._lose(site, "rolled back")
+        site = self.rng.choice((self.primary, self.primary, self.primary, self.secondary))
+        self._lose_site(site, "rolled back")
         for name in site.names:
             self.world.hosts[name].drive.roll_back(site.snapshots[name])
-        self._may_hold |= site is self.here or self.setup.way == "both ways"
+        self._may_hold |= site is self.primary or self.setup.mode == "both ways"
         site.start()
 
     def _wipe(self, site: MirrorSite) -> None:
-        self._lose(site, "emptied")
+        self._lose_site(site, "emptied")
         for name in site.names:
             self.world.hosts[name].drive.wipe()
         site.start()
         self._make_bucket(site)
 
-    def _empty(self) -> None:
-        self._wipe(self.there)
-        if self.setup.way == "both ways":
+    def _wipe_secondary(self) -> None:
+        self._wipe(self.secondary)
+        if self.setup.mode == "both ways":
             self._may_hold = True
-            self.there.mirror_to(self.here)
+            self.secondary.mirror_to(self.primary)
 
-    def _rebuild(self) -> None:
-        self._wipe(self.here)
+    def _rebuild_primary(self) -> None:
+        self._wipe(self.primary)
         self._may_hold = True
-        self.here.mirror_to(self.there)
+        self.primary.mirror_to(self.secondary)
 
     def _restart(self) -> None:
-        site = self.rng.choice((self.here, self.here, self.there))
+        site = self.rng.choice((self.primary, self.primary, self.secondary))
         self._log_step(f"{site.names[0]} is killed")
-        self.happened["kills"] += 1
+        self.event_counts["kills"] += 1
         self.world.kill(self.rng.choice(site.names))
         site.start()
 
     def _fail_over(self) -> None:
         """Let clients write at the second site while the first one is down."""
         self._log_step("the clients go to the second site")
-        self.happened["failovers"] += 1
-        self.here.kill()
-        self._may_hold |= self.setup.way != "both ways"
+        self.event_counts["failovers"] += 1
+        self.primary.kill()
+        self._may_hold |= self.setup.mode != "both ways"
         self.world.run_for(1)
         for _ in range(2):
-            self._change(self.there)
-        self.here.start()
+            self._change_file(self.secondary)
+        self.primary.start()
 
     # Checks.
 
-    def _check(self) -> None:
+    def _check_invariants(self) -> None:
         # List the source twice, since a mirror may move a body between the listings.
-        etags = self.here.etags() | self.there.etags() | self.here.etags()
+        etags = self.primary.etags() | self.secondary.etags() | self.primary.etags()
         for etag, (key, description) in self._must_survive.items():
             if etag not in etags:
                 raise MirrorViolation(f"The file {key} from {description} is at neither site.")
-        for source, _ in self._mirrors():
-            state = source.delivery()
+        for source, _ in self._mirror_pairs():
+            state = source.mirror_status()
             self._log_step(f"{source.names[0]}: {state['state']}, holds {state.get('held_keys')}")
             if state["held"] and not self._may_hold:
                 raise MirrorViolation(
                     f"The mirror holds files without a reason: {state['last_error']}"
                 )
-            self.happened["checks with held files"] += bool(state["held"])
+            self.event_counts["checks with held files"] += bool(state["held"])
 
-    def _fetch(self) -> None:
+    def _resume_mirrors(self) -> None:
         """Run `resume --fetch` on each mirror, and wait for it to catch up."""
-        sources = [source for source, _ in self._mirrors()]
+        sources = [source for source, _ in self._mirror_pairs()]
         for source in sources:
             self._log_step(f"{source.names[0]} fetches")
-            source.ask_mirror("resume", {"decision": "fetch"})
+            source.run_mirror_action("resume", {"decision": "fetch"})
         discrepancies: list[object] = []
 
         def has_caught_up() -> bool:
             discrepancies[:] = [
-                state for source in sources if (state := source.delivery())["state"] != "current"
+                state
+                for source in sources
+                if (state := source.mirror_status())["state"] != "current"
             ]
             for source in () if discrepancies else sources:
-                differences = source.ask_mirror("verify", {"depth": "content"})["differences"]
+                differences = source.run_mirror_action("verify", {"depth": "content"})[
+                    "differences"
+                ]
                 discrepancies.extend(
                     difference for difference in differences if difference["difference"] != "extra"
                 )
             return not discrepancies
 
         try:
-            self.here.until(has_caught_up, "The mirror does not catch up")
+            self.primary.wait_until(has_caught_up, "The mirror does not catch up")
         except MirrorViolation as violation:
             raise MirrorViolation(f"{violation} {discrepancies}") from None

@@ -19,7 +19,7 @@ from dynamo.text.xml_tree import read_tree
 
 BUCKET = "box"
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 """Maximum time for which a cluster may be unavailable."""
 
 
@@ -31,13 +31,13 @@ class TwoClusters(World):
     """A simulated world with two clusters: one of `size` nodes, and one of a single node."""
 
     def __init__(self, seed: int, size: int) -> None:
-        self._last = f"n{size + 1}"
+        self._secondary_name = f"n{size + 1}"
         settings = {"listen": {"s3": S3_PORT}, "cluster": {"partitions": 16}}
         super().__init__(seed, size + 1, settings=settings)
 
-    def _config(self, name: str, ip: str, weight: float = 1.0) -> Config:
-        config = super()._config(name, ip, weight)
-        seeds = config.cluster.seeds[: 0 if name == self._last else len(self.names) - 1]
+    def _make_config(self, name: str, ip: str, weight: float = 1.0) -> Config:
+        config = super()._make_config(name, ip, weight)
+        seeds = config.cluster.seeds[: 0 if name == self._secondary_name else len(self.names) - 1]
         return replace(config, cluster=replace(config.cluster, seeds=seeds))
 
 
@@ -64,10 +64,10 @@ class MirrorSite:
         for name in self.names:
             if self.world.hosts[name].node is None:
                 self.world.start(name)
-        self.until(self._is_ready, "The nodes do not become ready")
+        self.wait_until(self._is_ready, "The nodes do not become ready")
 
     def _is_ready(self) -> bool:
-        responses = (self.ask("GET", "/readyz", at=name) for name in self.names)
+        responses = (self.request("GET", "/readyz", coordinator=name) for name in self.names)
         has_full_ring = (
             len(self.world.node(n).view.ring.members) == len(self.names) for n in self.names
         )
@@ -77,24 +77,32 @@ class MirrorSite:
         for name in self.names:
             self.world.kill(name)
 
-    def until(self, is_done: Callable[[], bool], failure_message: str) -> None:
+    def wait_until(self, is_done: Callable[[], bool], failure_message: str) -> None:
         """Advance time until `is_done()`. Raise `MirrorViolation` on timeout."""
-        if not self.world.run_until(is_done, 0.3, PATIENCE_S):
-            raise MirrorViolation(f"{failure_message} within {PATIENCE_S:g} s.")
+        if not self.world.run_until(is_done, 0.3, TIMEOUT_S):
+            raise MirrorViolation(f"{failure_message} within {TIMEOUT_S:g} s.")
 
-    def ask(self, method: str, path: str, body: bytes = b"", *, at: str = "") -> Response:
+    def request(
+        self, method: str, path: str, body: bytes = b"", *, coordinator: str = ""
+    ) -> Response:
         """Send a request, to the S3 API if its path begins with the bucket."""
         port = S3_PORT if path.startswith(f"/{BUCKET}") else API_PORT
         headers = [(b"Content-Type", b"application/json")]
         request = request_bytes(method.encode(), path.encode(), headers, body)
-        address = self.world.address(at or self.names[0], port)
-        response = self.world.schedule.wait(self._client.ask(address, request, seconds=PATIENCE_S))
-        return self.ask(method, path, body, at=at) if response.stale else response
+        address = self.world.address(coordinator or self.names[0], port)
+        response = self.world.schedule.wait(
+            self._client.send(address, request, timeout_s=TIMEOUT_S)
+        )
+        return (
+            self.request(method, path, body, coordinator=coordinator)
+            if response.stale
+            else response
+        )
 
-    def insist(self, method: str, path: str, body: bytes = b"") -> Response:
+    def request_with_retries(self, method: str, path: str, body: bytes = b"") -> Response:
         """Retry a request until it succeeds or returns 404."""
-        deadline = self.world.schedule.now + PATIENCE_S
-        while not (200 <= (response := self.ask(method, path, body)).status < 300):
+        deadline = self.world.schedule.now + TIMEOUT_S
+        while not (200 <= (response := self.request(method, path, body)).status < 300):
             if response.status == 404:
                 break
             if self.world.schedule.now > deadline:
@@ -104,14 +112,14 @@ class MirrorSite:
             self.world.run_for(0.3)
         return response
 
-    def call(self, method: str, path: str, body: object = None) -> Any:
+    def request_json(self, method: str, path: str, body: object = None) -> Any:
         """Send a JSON request with retries, and return the decoded response."""
         content = b"" if body is None else msgspec.json.encode(body)
-        return msgspec.json.decode(self.insist(method, path, content).body)
+        return msgspec.json.decode(self.request_with_retries(method, path, content).body)
 
     def list_versions(self, prefix: str = "") -> list[tuple[str, str, str]]:
         """Return the key, the id and the ETag of all versions. Delete markers have no ETag."""
-        response = self.insist("GET", f"/{BUCKET}?versions&prefix={quote(prefix)}")
+        response = self.request_with_retries("GET", f"/{BUCKET}?versions&prefix={quote(prefix)}")
         entries = (
             element
             for element in read_tree(response.body)
@@ -131,16 +139,18 @@ class MirrorSite:
 
     def mirror_to(self, target: MirrorSite) -> None:
         """Configure mirroring of the bucket to the other site. Idempotent."""
-        self.call("PUT", "/v1/remotes/other", {"url": target.url})
-        self.call("POST", f"/v1/buckets/{BUCKET}/mirrors", {"remote": "other"})
+        self.request_json("PUT", "/v1/remotes/other", {"url": target.url})
+        self.request_json("POST", f"/v1/buckets/{BUCKET}/mirrors", {"remote": "other"})
 
-    def ask_mirror(self, action: str, body: object) -> Any:
+    def run_mirror_action(self, action: str, body: object) -> Any:
         """Run the mirror action `resume` or `verify`, and return the response."""
-        (mirror,) = self.call("GET", "/v1/mirrors")["mirrors"]
-        return self.call("POST", f"/v1/buckets/{BUCKET}/mirrors/{mirror['id']}/{action}", body)
+        (mirror,) = self.request_json("GET", "/v1/mirrors")["mirrors"]
+        return self.request_json(
+            "POST", f"/v1/buckets/{BUCKET}/mirrors/{mirror['id']}/{action}", body
+        )
 
-    def delivery(self) -> Any:
+    def mirror_status(self) -> Any:
         """Return the mirror's replication status."""
         return next(
-            iter(self.call("GET", "/v1/deliveries")["deliveries"]), {"state": "", "held": 0}
+            iter(self.request_json("GET", "/v1/deliveries")["deliveries"]), {"state": "", "held": 0}
         )

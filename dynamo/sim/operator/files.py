@@ -22,7 +22,7 @@ CHUNKS_MAX = 4
 
 
 @attrs.define(eq=False)
-class File:
+class ClientFile:
     """A file that the client has tried to store."""
 
     bucket: PlannedBucket
@@ -55,24 +55,24 @@ class ClientFiles:
         self._cluster = cluster
         self.buckets = buckets
         self._rng = Random(f"{cluster.world.seed}:files")
-        self.all: list[File] = []
-        self.answers: Counter[str] = Counter()
+        self.files: list[ClientFile] = []
+        self.response_counts: Counter[str] = Counter()
 
-    def having(self, *states: str) -> list[File]:
-        return [file for file in self.all if file.state in states]
+    def in_states(self, *states: str) -> list[ClientFile]:
+        return [file for file in self.files if file.state in states]
 
-    async def put(self, bucket: PlannedBucket) -> File:
+    async def put(self, bucket: PlannedBucket) -> ClientFile:
         rng = self._rng
         size = rng.randint(CHUNK_BYTES + 1, CHUNKS_MAX * CHUNK_BYTES)
         body = rng.randbytes(INLINE_BYTES if rng.random() < INLINE_SHARE else size)
-        file = File(bucket, f"f{len(self.all):03}", body)
-        self.all.append(file)
+        file = ClientFile(bucket, f"f{len(self.files):03}", body)
+        self.files.append(file)
         if (await self.request("PUT", file)).status in (200, 201):
             file.state = "stored"
             file.stored_at = self._cluster.world.elapsed()
         return file
 
-    async def delete(self, file: File) -> None:
+    async def delete(self, file: ClientFile) -> None:
         """Try to delete a file. Only a delete with the causal context is guaranteed to remove
         it."""
         if not file.context:
@@ -81,9 +81,9 @@ class ClientFiles:
         if (await self.request("DELETE", file)).status == 204 and file.context:
             file.state = "deleted"
 
-    async def act(self) -> None:
+    async def run_random_operation(self) -> None:
         """Store, read or delete a random file."""
-        stored_files = self.having("stored")
+        stored_files = self.in_states("stored")
         choice = self._rng.random()
         if choice < 0.6 or not stored_files:
             await self.put(self._rng.choice(self.buckets))
@@ -92,7 +92,7 @@ class ClientFiles:
         else:
             await self.delete(self._rng.choice(stored_files))
 
-    async def request(self, method: str, file: File) -> Response:
+    async def request(self, method: str, file: ClientFile) -> Response:
         """Send a request for a file to a random host."""
         cluster = self._cluster
         body = file.body if method == "PUT" else b""
@@ -102,14 +102,16 @@ class ClientFiles:
             if method == "DELETE" and file.context
             else []
         )
-        request = requests.on_object(method.encode(), file.bucket.name, file.key, {}, headers, body)
+        request = requests.object_request(
+            method.encode(), file.bucket.name, file.key, {}, headers, body
+        )
         response = await cluster.send(host, request)
         while response.stale and method != "PUT":
             response = await cluster.send(host, request)
         if response.status == 200:
             file.context = response.context
         outcome = response.failed or response.status
-        self.answers[f"{method.lower()} {outcome}"] += 1
+        self.response_counts[f"{method.lower()} {outcome}"] += 1
         error = response.body.decode() if response.status >= 500 else ""
         cluster.world.trace.add("client", f"{host} {method} {file}: {outcome} {error}".strip())
         return response

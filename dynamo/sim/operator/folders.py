@@ -14,7 +14,7 @@ class SimulatedFolders:
     """An in-memory `DiskFolders`. Any unlabelled path appears as a new, empty disk."""
 
     def __init__(self, host: str, disks: Iterable[HostDisk]) -> None:
-        self.listed = DiskList().put(
+        self.disk_list = DiskList().put(
             *(
                 ListedDisk(
                     disk.index, disk.size, disk.place, f"/mnt/{disk.index}", id=str(disk.index)
@@ -22,16 +22,16 @@ class SimulatedFolders:
                 for disk in disks
             )
         )
-        self._labels = {disk.folder: disk.label(host) for disk in self.listed.disks}
+        self._labels = {disk.folder: disk.label(host) for disk in self.disk_list.disks}
 
     def read_list(self, data_dir: Path) -> DiskList | None:
-        return self.listed
+        return self.disk_list
 
     def update_list(
         self, data_dir: Path, change: Callable[[DiskList | None], DiskList]
     ) -> DiskList:
-        self.listed = change(self.listed)
-        return self.listed
+        self.disk_list = change(self.disk_list)
+        return self.disk_list
 
     def write_label(self, folder: str, label: Label) -> None:
         self._labels[folder] = label

@@ -59,7 +59,7 @@ def draw(seed: int) -> Plan:
         host: (0, *rng.choices(DISK_SIZES, k=rng.choice((2, 3) if founders < 3 else (1, 1, 2))))
         for host in hosts[:multi_disk_count]
     }
-    episodes = _Episodes(rng, hosts, list(disks))
+    episodes = _EpisodeBuilder(rng, hosts, list(disks))
     if rng.random() < 0.4:
         episodes.add("fill", hosts, amount=rng.choice((0.0, 0.05, 0.1, 0.3)))
     has_series = (multi_disk_count > 1 or founders > 4) and rng.random() < 0.5
@@ -116,10 +116,10 @@ def _draw_buckets(rng: Random, host_count: int, has_series: bool) -> tuple[Plann
 
 
 @attrs.define
-class _Episodes:
+class _EpisodeBuilder:
     rng: Random
     hosts: list[str]
-    with_disks: list[str]
+    multi_disk_hosts: list[str]
     steps: list[PlannedFault] = attrs.field(factory=list)
     now: float = 0.0
 
@@ -129,7 +129,7 @@ class _Episodes:
 
     def add_episode(self) -> None:
         rng = self.rng
-        host = rng.choice(self.hosts + 3 * self.with_disks)
+        host = rng.choice(self.hosts + 3 * self.multi_disk_hosts)
         disk_selector = rng.random()
         for _ in range(rng.choice((0, 1, 1, 2))):
             self._add_fault(host, disk_selector)
@@ -143,8 +143,10 @@ class _Episodes:
         rng = self.rng
         if rng.random() < 0.8:
             self.add("pause_tasks", self.hosts, UNTIL_FIXED)
-        for host in rng.sample(self.with_disks or self.hosts, len(self.with_disks) or 2):
-            if self.with_disks:
+        for host in rng.sample(
+            self.multi_disk_hosts or self.hosts, len(self.multi_disk_hosts) or 2
+        ):
+            if self.multi_disk_hosts:
                 self.add("disk_down", [host], UNTIL_FIXED)
                 self.add("disk_replace", [host])
             else:
@@ -162,7 +164,7 @@ class _Episodes:
             host = rng.choice(self.hosts)
             disk_selector = rng.random()
         kinds = ["read_errors", "pause_tasks"] * 3 + ["corrupt", "host_down", "empty_disk", "fill"]
-        kind = rng.choice(kinds + ["disk_down"] * (host in self.with_disks))
+        kind = rng.choice(kinds + ["disk_down"] * (host in self.multi_disk_hosts))
         seconds = rng.choice((UNTIL_FIXED, rng.uniform(1, 25)))
         if kind == "pause_tasks":
             self.add(kind, rng.choice(([host], self.hosts, self.hosts)), UNTIL_FIXED)
@@ -183,7 +185,7 @@ class _Episodes:
             + ["set_code"] * (host_count >= 3)
             + ["leave", "remove", "remove"] * (host_count > 3)
         )
-        if host in self.with_disks:
+        if host in self.multi_disk_hosts:
             kinds += ["disk_add"] + ["disk_remove", "disk_replace", "disk_replace"] * 3
         kind = rng.choice(kinds + ["leave"] * (host_count >= 3))
         takes_disk = kind in ("disk_remove", "disk_replace")

@@ -14,9 +14,9 @@ from typing import NamedTuple
 import attrs
 
 from dynamo.kernel.hosts import host_of
-from dynamo.sim.operator.checks import Checks
+from dynamo.sim.operator.checks import DurabilityChecks
 from dynamo.sim.operator.cluster import OperatedCluster
-from dynamo.sim.operator.files import CHUNKS_MAX, ClientFiles, File
+from dynamo.sim.operator.files import CHUNKS_MAX, ClientFile, ClientFiles
 from dynamo.sim.operator.plan import CHUNK_BYTES
 from dynamo.sim.world.monitored_disk import READ_ERROR
 
@@ -40,12 +40,12 @@ class Obstacle(NamedTuple):
 
 
 @attrs.define(eq=False)
-class Remedies:
+class SimulatedOperator:
     """Acts on the cluster's advice after the plan's last step."""
 
     cluster: OperatedCluster
     files: ClientFiles
-    checks: Checks
+    checks: DurabilityChecks
 
     def finish_changes(self) -> bool:
         """Follow the cluster's advice until no change is left. Return False if one is stuck."""
@@ -53,19 +53,23 @@ class Remedies:
         world = self.cluster.world
         last_fix_at = world.elapsed()
         deadline = world.elapsed() + 8 * STUCK_S
-        while not world.run_until(lambda: not cluster.why_changing(), 0.5, POLL_S):
+        while not world.run_until(lambda: not cluster.unfinished_change(), 0.5, POLL_S):
             self.checks.check_report()
             advice = self._read_advice(is_stalled=world.elapsed() - last_fix_at >= STALLED_S)
             if world.elapsed() > min(last_fix_at + STUCK_S, deadline):
-                message = f"A change is stuck: {cluster.why_changing()}. {self._describe_unfreed()}"
-                self.checks.require("I28", f"{message} The cluster says: {advice or 'nothing'}")
+                message = (
+                    f"A change is stuck: {cluster.unfinished_change()}. {self._describe_unfreed()}"
+                )
+                self.checks.record_check(
+                    "I28", f"{message} The cluster says: {advice or 'nothing'}"
+                )
                 return False
-            for obstacle in (*self._list_faults(), *self._list_files_in_the_way()):
+            for obstacle in (*self._list_faults(), *self._list_blocking_files()):
                 if re.search(obstacle.pattern, advice):
                     world.trace.add("operator", f"acts on {obstacle.pattern!r} in: {advice}")
                     if obstacle.remedy() is not False:
                         last_fix_at = world.elapsed()
-        self.checks.require("I28", "")
+        self.checks.record_check("I28", "")
         return True
 
     def end_faults(self) -> None:
@@ -76,7 +80,7 @@ class Remedies:
         for obstacle in list(self._list_faults()):
             obstacle.remedy()
 
-    def delete(self, files: list[File]) -> bool:
+    def delete(self, files: list[ClientFile]) -> bool:
         """Try to delete files. Return False if all requests fail."""
         for file in files:
             self.cluster.world.schedule.wait(self.files.delete(file))
@@ -86,42 +90,42 @@ class Remedies:
         cluster = self.cluster
         if not cluster.running_hosts():
             return f"No answer from {', '.join(sorted(cluster.powered_off))}."
-        change = cluster.read(cluster.pick_host(), "/v1/cluster").get("change")
+        change = cluster.get_json(cluster.pick_host(), "/v1/cluster").get("change")
         sentences = list(change["waits_for"]) if change else []
         for host in cluster.running_hosts() if is_stalled or not change else ():
-            problems = cluster.read(host, "/v1/problems").get("problems", ())
+            problems = cluster.get_json(host, "/v1/problems").get("problems", ())
             sentences += [problem["says"] for problem in problems]
         return " ".join(dict.fromkeys(sentences))
 
     def _list_faults(self) -> Iterator[Obstacle]:
         cluster = self.cluster
         for down_members in (cluster.powered_off, cluster.unmounted):
-            for name in sorted(down_members - cluster.given_up):
+            for name in sorted(down_members - cluster.lost_members):
                 yield Obstacle(rf"\b{host_of(name)}\b", partial(down_members.discard, name))
         for drive in cluster.drives.values():
             if drive.unreadable:
                 yield Obstacle(READ_ERROR, drive.end_read_errors)
-        for host, task in dict.fromkeys(self._list_paused()):
-            resume = partial(cluster.ask, host, "POST", f"/v1/background/{task}/resume")
+        for host, task in dict.fromkeys(self._list_paused_tasks()):
+            resume = partial(cluster.request, host, "POST", f"/v1/background/{task}/resume")
             yield Obstacle(rf"{task}[^.]*paused|paused[^.]*{task}", resume)
 
-    def _list_paused(self) -> Iterator[tuple[str, str]]:
+    def _list_paused_tasks(self) -> Iterator[tuple[str, str]]:
         for name in self.cluster.world.running():
             runner = self.cluster.world.node(name).background.runner
             yield from ((host_of(name), task) for task in runner.paused)
 
-    def _list_files_in_the_way(self) -> Iterator[Obstacle]:
-        for file in self.files.all:
+    def _list_blocking_files(self) -> Iterator[Obstacle]:
+        for file in self.files.files:
             if file.was_damaged and file.state != "deleted":
                 yield Obstacle(file.key, partial(self.delete, [file]))
         # Delete no more files until the previous deletes have freed their space.
-        if self._list_full() and not self._describe_unfreed():
-            live_files = self.files.having("stored", "damaged")
+        if self._list_full_members() and not self._describe_unfreed():
+            live_files = self.files.in_states("stored", "damaged")
             victims = [file for file in live_files if file.bucket.code] or live_files[::2]
-            remedy = partial(self.delete, victims + self.files.having("uncertain"))
+            remedy = partial(self.delete, victims + self.files.in_states("uncertain"))
             yield Obstacle(r"\b(full|space|room|free)\b", remedy)
 
-    def _list_full(self) -> list[str]:
+    def _list_full_members(self) -> list[str]:
         """Return the running members on which the largest file may not fit."""
         required_bytes = (CHUNKS_MAX + 1) * CHUNK_BYTES
         drives = self.cluster.drives
@@ -132,9 +136,9 @@ class Remedies:
         ]
 
     def _describe_unfreed(self) -> str:
-        for drive in self.checks.truth.written(self._list_full()):
+        for drive in self.checks.inspector.written_contents(self._list_full_members()):
             if paths := [
-                str(file) for file in self.files.having("deleted") if drive.chunks_of(file)
+                str(file) for file in self.files.in_states("deleted") if drive.chunks_of(file)
             ]:
                 return f"{drive.member} is full, and keeps the deleted files {', '.join(paths)}."
         return ""

@@ -5,11 +5,11 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-from dynamo.sim.operator.checks import Checks
+from dynamo.sim.operator.checks import DurabilityChecks
 from dynamo.sim.operator.cluster import OperatedCluster
 from dynamo.sim.operator.files import ClientFiles
-from dynamo.sim.operator.remedies import Remedies
-from dynamo.sim.operator.steps import Steps
+from dynamo.sim.operator.remedies import SimulatedOperator
+from dynamo.sim.operator.steps import StepRunner
 from dynamo.sim.outcome import Outcome
 from dynamo.sim.world.plan import Plan, PlannedBucket
 from dynamo.sim.world.tally import Tally
@@ -25,9 +25,9 @@ SETTINGS: dict[str, dict[str, Any]] = {
 }
 
 FILES_PER_BUCKET = 8
-READY_S = 60.0
-RECOVERY_S = 300.0
-REPORT_S = 4.0
+READY_TIMEOUT_S = 60.0
+RECOVERY_TIMEOUT_S = 300.0
+REPORT_INTERVAL_S = 4.0
 """Longest time between two checks of the reported redundancy."""
 
 
@@ -39,27 +39,27 @@ class OperatorRun:
         self._rng = Random(f"{plan.seed}:pace")
         self._cluster = OperatedCluster(world, plan.chunk_bytes)
         self._files = ClientFiles(self._cluster, plan.operator_buckets)
-        self._checks = Checks(self._cluster, self._files, tally)
-        self._steps = Steps(self._cluster, self._checks)
-        self._remedies = Remedies(self._cluster, self._files, self._checks)
+        self._checks = DurabilityChecks(self._cluster, self._files, tally)
+        self._steps = StepRunner(self._cluster, self._checks)
+        self._operator = SimulatedOperator(self._cluster, self._files, self._checks)
 
     def outcome(self) -> Outcome:
         self._cluster.start()
         self._checks.start()
         if is_ready := self._prepare():
-            self._take_steps()
+            self._run_steps()
         faults_ended_at = self._world.elapsed()
-        if is_ready and self._remedies.finish_changes():
+        if is_ready and self._operator.finish_changes():
             self._recover()
         return Outcome(
             seed=self._plan.seed,
-            size=len(self._world.present()),
+            size=len(self._world.present_nodes()),
             seconds=self._world.elapsed(),
-            operations=self._files.answers,
-            faults=self._steps.done,
+            operations=self._files.response_counts,
+            faults=self._steps.step_counts,
             tally=self._tally,
             excused=self._checks.excused,
-            settled_after=self._world.elapsed() - faults_ended_at,
+            settle_time_s=self._world.elapsed() - faults_ended_at,
         )
 
     def _prepare(self) -> bool:
@@ -67,10 +67,12 @@ class OperatorRun:
         buckets = self._files.buckets
 
         def is_ready() -> bool:
-            return not self._cluster.why_changing() and all(map(self._make_bucket, buckets))
+            return not self._cluster.unfinished_change() and all(map(self._make_bucket, buckets))
 
-        if not world.run_until(is_ready, 1.0, READY_S):
-            self._checks.require("I15", f"The new cluster was not ready after {READY_S:g} s.")
+        if not world.run_until(is_ready, 1.0, READY_TIMEOUT_S):
+            self._checks.record_check(
+                "I15", f"The new cluster was not ready after {READY_TIMEOUT_S:g} s."
+            )
             return False
         for bucket in list(buckets) * FILES_PER_BUCKET:
             world.schedule.wait(self._files.put(bucket))
@@ -86,27 +88,27 @@ class OperatorRun:
             body |= {"n": bucket.n}
         if bucket.is_strict:
             body |= {"quorum": "strict", "conflicts": "latest"}
-        response = self._cluster.ask("n1", "PUT", path, body)
+        response = self._cluster.request("n1", "PUT", path, body)
         if response.status in (200, 201) and bucket.code:
             code = {"code": bucket.code, "after_s": 0}
-            response = self._cluster.ask("n1", "PUT", f"{path}/code", code)
+            response = self._cluster.request("n1", "PUT", f"{path}/code", code)
         return response.status in (200, 201)
 
-    def _take_steps(self) -> None:
+    def _run_steps(self) -> None:
         """Execute the steps at their planned intervals. A slow command delays the later ones."""
         previous_time = 0.0
         for step in self._plan.faults:
-            self._pass_time(step.at - previous_time)
-            self._steps.take(step)
+            self._run_workload(step.at - previous_time)
+            self._steps.run_step(step)
             previous_time = step.at
-        self._pass_time(self._plan.seconds - previous_time)
+        self._run_workload(self._plan.seconds - previous_time)
 
-    def _pass_time(self, seconds: float) -> None:
+    def _run_workload(self, seconds: float) -> None:
         world = self._world
         deadline = world.elapsed() + seconds
         while True:
-            world.schedule.spawn(self._files.act())
-            pause_s = REPORT_S * self._rng.random()
+            world.schedule.spawn(self._files.run_random_operation())
+            pause_s = REPORT_INTERVAL_S * self._rng.random()
             if world.elapsed() + pause_s >= deadline:
                 break
             world.run_for(pause_s)
@@ -121,18 +123,20 @@ class OperatorRun:
         checks.check_report()
 
         def is_healthy() -> bool:
-            self._remedies.end_faults()  # A restarted process may inherit paused tasks.
-            return checks.check_report() and not cluster.why_changing()
+            self._operator.end_faults()  # A restarted process may inherit paused tasks.
+            return checks.check_report() and not cluster.unfinished_change()
 
-        if damaged_files := [file for file in self._files.all if file.was_damaged]:
-            world.run_until(is_healthy, REPORT_S, READY_S)
+        if damaged_files := [file for file in self._files.files if file.was_damaged]:
+            world.run_until(is_healthy, REPORT_INTERVAL_S, READY_TIMEOUT_S)
             checks.check_listings()
-            self._remedies.delete(damaged_files)
-        if not world.run_until(is_healthy, REPORT_S, RECOVERY_S):
-            report = cluster.read(cluster.pick_host(), "/v1/redundancy")
-            checks.require("I15", f"Not healthy {RECOVERY_S:g} s after the last fault: {report}")
+            self._operator.delete(damaged_files)
+        if not world.run_until(is_healthy, REPORT_INTERVAL_S, RECOVERY_TIMEOUT_S):
+            report = cluster.get_json(cluster.pick_host(), "/v1/redundancy")
+            checks.record_check(
+                "I15", f"Not healthy {RECOVERY_TIMEOUT_S:g} s after the last fault: {report}"
+            )
             return
-        checks.require("I15", "")
+        checks.record_check("I15", "")
         checks.check_listings()
         checks.check_reads()
         checks.check_copies()

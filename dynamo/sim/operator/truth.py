@@ -12,12 +12,12 @@ from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.storage.records import fragment_rows, record_rows
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 from dynamo.kernel.storage.row_codec import FRAGMENT
-from dynamo.sim.operator.files import File
+from dynamo.sim.operator.files import ClientFile
 from dynamo.sim.world.monitored_disk import MonitoredDrive
 
 
 @attrs.frozen
-class Contents:
+class DriveContents:
     """The data on one drive."""
 
     member: str
@@ -27,11 +27,11 @@ class Contents:
     fragments: dict[bytes, list[Fragment]]
     chunks: set[bytes]
 
-    def refers_to(self, file: File) -> bool:
+    def refers_to(self, file: ClientFile) -> bool:
         """Return True if this drive has the record or a fragment of a file."""
         return file.key.encode() in self.records or file.key.encode() in self.fragments
 
-    def chunks_of(self, file: File) -> set[bytes]:
+    def chunks_of(self, file: ClientFile) -> set[bytes]:
         """Return the file's data and parity chunks that are on this drive."""
         fragment_chunks = (
             fragment.own_chunks for fragment in self.fragments.get(file.key.encode(), ())
@@ -40,42 +40,46 @@ class Contents:
 
 
 @attrs.define(eq=False)
-class Truth:
+class DriveInspector:
     """A cached reader of drive contents."""
 
     drives: Mapping[str, MonitoredDrive]
-    _cache: dict[str, tuple[object, Contents]] = attrs.field(factory=dict)
+    _cache: dict[str, tuple[object, DriveContents]] = attrs.field(factory=dict)
 
-    def written(self, members: Iterable[str]) -> list[Contents]:
+    def written_contents(self, members: Iterable[str]) -> list[DriveContents]:
         """Return the drives' contents, including chunks with undetected corruption."""
-        return self._without(members, lambda drive: drive.chunks_flipped & drive.chunks_quarantined)
+        return self._read_without(
+            members, lambda drive: drive.chunks_flipped & drive.chunks_quarantined
+        )
 
-    def intact(self, members: Iterable[str]) -> list[Contents]:
+    def intact_contents(self, members: Iterable[str]) -> list[DriveContents]:
         """Return the drives' contents without corrupt chunks. Unreadable chunks count as intact."""
-        return self._without(members, lambda drive: drive.chunks_flipped)
+        return self._read_without(members, lambda drive: drive.chunks_flipped)
 
-    def apparent(self, members: Iterable[str]) -> list[Contents]:
+    def apparent_contents(self, members: Iterable[str]) -> list[DriveContents]:
         """Return the drives' contents without the chunks that their members know to be bad."""
-        return self._without(members, lambda drive: drive.failed_reads | drive.chunks_quarantined)
+        return self._read_without(
+            members, lambda drive: drive.failed_reads | drive.chunks_quarantined
+        )
 
-    def _without(
+    def _read_without(
         self, members: Iterable[str], bad_chunks: Callable[[MonitoredDrive], Set[bytes]]
-    ) -> list[Contents]:
+    ) -> list[DriveContents]:
         return [
             attrs.evolve(
                 contents, chunks=contents.chunks - bad_chunks(self.drives[contents.member])
             )
-            for contents in map(self._read, members)
+            for contents in map(self._read_drive, members)
         ]
 
-    def _read(self, name: str) -> Contents:
+    def _read_drive(self, name: str) -> DriveContents:
         drive = self.drives[name]
         if name not in self._cache or self._cache[name][0] != drive.revision:
             view = drive.view()
-            contents = Contents(name, set(), {}, set(drive.chunks_written))
+            contents = DriveContents(name, set(), {}, set(drive.chunks_written))
             for table in record_rows.TABLES:
                 for row, data in view.scan(table, b""):
-                    versions = record_rows.decode(table, row, data).record.versions
+                    versions = record_rows.decode_stored(table, row, data).record.versions
                     if not all(version.deleted for version in versions):
                         contents.records.add(row[BASE_BYTES:])
             for row, data in view.scan(fragment_rows.FRAGMENTS, b""):
@@ -85,11 +89,11 @@ class Truth:
         return self._cache[name][1]
 
 
-def has_record(file: File, drives: Sequence[Contents]) -> bool:
+def has_record(file: ClientFile, drives: Sequence[DriveContents]) -> bool:
     return any(file.key.encode() in drive.records for drive in drives)
 
 
-def is_recoverable(file: File, drives: Sequence[Contents]) -> bool:
+def is_recoverable(file: ClientFile, drives: Sequence[DriveContents]) -> bool:
     """Return True if the drives have a file's record, and can read or reconstruct all its
     chunks."""
 
@@ -118,7 +122,7 @@ def is_recoverable(file: File, drives: Sequence[Contents]) -> bool:
     )
 
 
-def can_survive(file: File, drives: Sequence[Contents], failures: int) -> bool:
+def can_survive(file: ClientFile, drives: Sequence[DriveContents], failures: int) -> bool:
     """Return True if a file is recoverable after every combination of `failures` host failures."""
     hosts = {host_of(drive.member) for drive in drives}
     return len(hosts) > failures and all(
@@ -129,7 +133,7 @@ def can_survive(file: File, drives: Sequence[Contents], failures: int) -> bool:
     )
 
 
-def describe(file: File, drives: Sequence[Contents]) -> str:
+def describe_copies(file: ClientFile, drives: Sequence[DriveContents]) -> str:
     """Describe which parts of a file each drive stores."""
     key = file.key.encode()
     descriptions = []

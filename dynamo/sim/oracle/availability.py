@@ -9,12 +9,12 @@ from __future__ import annotations
 import attrs
 
 from dynamo.kernel.hosts import host_of
-from dynamo.ops.problems.examiner import why_not_ready
-from dynamo.sim.oracle.operations import CALM_S, OperationChecks
-from dynamo.sim.world.history import Outcomes
+from dynamo.ops.problems.examiner import not_ready_reason
+from dynamo.sim.oracle.operations import FAULT_FREE_S, OperationChecks
+from dynamo.sim.world.history import RequestResult
 from dynamo.sim.world.world import World
 
-BUCKETS = ("plain", "strict", "latest")
+MAJORITY_BUCKETS = ("plain", "strict", "latest")
 """The buckets with N=3, R=2 and W=2."""
 
 DETECTION_S = 8.0
@@ -26,45 +26,51 @@ class AvailabilityChecks:
     """Checks every request that two of three replicas could have served."""
 
     world: World
-    live: OperationChecks
+    live_checks: OperationChecks
     _ready: dict[str, tuple[int, float]] = attrs.field(factory=dict)
     """For each node, its start count and the time at which it last became ready."""
     _ring_changed_at: float = float("-inf")
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Poll node readiness and ring changes."""
         world = self.world
         for name in world.running():
             node = world.node(name)
-            starts = world.hosts[name].starts
+            starts = world.hosts[name].start_count
             if node.view.second_ring is not None:
                 self._ring_changed_at = world.schedule.now
             is_tracked = name in self._ready and self._ready[name][0] == starts
-            if not is_tracked and not why_not_ready(node.view, node.defaults):
+            if not is_tracked and not not_ready_reason(node.view, node.defaults):
                 self._ready[name] = (starts, world.schedule.now)
 
-    def ended(self, outcome: Outcomes) -> None:
-        if not (_needs_two_replicas(outcome) and self._had_only_crashes(outcome.begun - CALM_S)):
+    def check_outcome(self, outcome: RequestResult) -> None:
+        if not (
+            _needs_two_replicas(outcome)
+            and self._had_only_crashes(outcome.started_at - FAULT_FREE_S)
+        ):
             return
-        members = self.world.present()
-        down_hosts = {host_of(name) for name in members if not self._was_ready(name, outcome.begun)}
+        members = self.world.present_nodes()
+        down_hosts = {
+            host_of(name) for name in members if not self._was_ready(name, outcome.started_at)
+        }
         up_hosts = set(map(host_of, members)) - down_hosts
         if (
             len(down_hosts) != 1
             or len(up_hosts) < 2
-            or outcome.entry not in members
-            or host_of(outcome.entry) in down_hosts
+            or outcome.coordinator not in members
+            or host_of(outcome.coordinator) in down_hosts
         ):
             return
-        elapsed_s = outcome.ended - outcome.begun
-        if outcome.word != "timeout" and outcome.status not in (500, 503):
-            self.live.held("I15")
-        elif not self._timed_out_early(outcome.entry, elapsed_s):
-            self.live.broken(
+        elapsed_s = outcome.ended_at - outcome.started_at
+        if outcome.transport_error != "timeout" and outcome.status not in (500, 503):
+            self.live_checks.record_pass("I15")
+        elif not self._timed_out_early(outcome.coordinator, elapsed_s):
+            self.live_checks.record_violation(
                 "I15",
-                f"{outcome.kind} of {outcome.target[:60]} through {outcome.entry}, begun at "
-                f"{outcome.begun:.3f}, ended with {outcome.word or outcome.status} after "
-                f"{elapsed_s:.3f} s, although only {min(down_hosts)} was down: {outcome.told}",
+                f"{outcome.kind} of {outcome.target[:60]} through {outcome.coordinator}, "
+                f"begun at {outcome.started_at:.3f}, ended with "
+                f"{outcome.transport_error or outcome.status} after {elapsed_s:.3f} s, "
+                f"although only {min(down_hosts)} was down: {outcome.error_body}",
             )
 
     def _timed_out_early(self, coordinator: str, elapsed_s: float) -> bool:
@@ -74,7 +80,7 @@ class AvailabilityChecks:
     def _had_only_crashes(self, since: float) -> bool:
         """Return True if crashes were the only faults after `since`, and no disk has lost data."""
         crashes_since = self.world.only_crashes_since
-        if crashes_since is None or self.live.spoiled:
+        if crashes_since is None or self.live_checks.data_lost_at:
             return False
         return max(crashes_since, self._ring_changed_at) <= since
 
@@ -82,10 +88,12 @@ class AvailabilityChecks:
         host = self.world.hosts[name]
         starts, ready_at = self._ready.get(name, (0, 0.0))
         is_running = host.node is not None and bool(host.node.running)
-        return is_running and starts == host.starts and ready_at <= since
+        return is_running and starts == host.start_count and ready_at <= since
 
 
-def _needs_two_replicas(outcome: Outcomes) -> bool:
+def _needs_two_replicas(outcome: RequestResult) -> bool:
     return (
-        outcome.uses_defaults and not outcome.stale and outcome.target.partition("/")[0] in BUCKETS
+        outcome.uses_defaults
+        and not outcome.stale
+        and outcome.target.partition("/")[0] in MAJORITY_BUCKETS
     )

@@ -11,7 +11,7 @@ from collections.abc import Set
 from dynamo.sim.world.disk import SimulatedDrive
 
 
-def chunks_at_risk(drive: SimulatedDrive, digests: Set[bytes]) -> str:
+def describe_chunks_at_risk(drive: SimulatedDrive, digests: Set[bytes]) -> str:
     """Describe which of these chunks a power cut would lose, or return "".
 
     Corrupt chunks are ignored: a read may delete one while its record is being committed.
@@ -20,11 +20,11 @@ def chunks_at_risk(drive: SimulatedDrive, digests: Set[bytes]) -> str:
         digest
         for digest in digests
         if digest not in drive.chunks_flipped
-        and (drive.placed(digest) is None or digest not in drive.chunks_durable)
+        and (drive.stored_at(digest) is None or digest not in drive.chunks_durable)
     )
     problem = (
         "lacks"
-        if all(drive.placed(digest) is None for digest in unsafe_chunks)
+        if all(drive.stored_at(digest) is None for digest in unsafe_chunks)
         else "has not synced"
     )
     digest_list = ", ".join(digest.hex()[:12] for digest in unsafe_chunks)

@@ -11,13 +11,13 @@ from dynamo.sim.world.history import FileId
 
 
 @attrs.define(eq=False)
-class Mirror:
+class DriveMirror:
     """A decoded shadow copy of one drive's committed data."""
 
     records: dict[bytes, Record] = attrs.field(factory=dict)
     """The records that the node holds as an owner, by row."""
 
-    held: dict[bytes, Record] = attrs.field(factory=dict)
+    fallback_records: dict[bytes, Record] = attrs.field(factory=dict)
     """The records that the node holds as a fallback, by row."""
 
     hints: dict[bytes, bool] = attrs.field(factory=dict)
@@ -26,13 +26,13 @@ class Mirror:
     buckets: dict[str, Bucket] = attrs.field(factory=dict)
     """The state of each bucket, by name."""
 
-    unnamed: dict[bytes, float] = attrs.field(factory=dict)
+    unreferenced_at: dict[bytes, float] = attrs.field(factory=dict)
     """For each chunk digest, when a record referencing it was last removed or replaced."""
 
-    pinned: set[bytes] = attrs.field(factory=set)
+    pinned_chunks: set[bytes] = attrs.field(factory=set)
     """Chunks referenced by rows that became corrupt. The node may keep these even if unused."""
 
-    rotten: dict[bytes, Record] = attrs.field(factory=dict)
+    corrupt_records: dict[bytes, Record] = attrs.field(factory=dict)
     """The original records of owned rows that are corrupt and not yet repaired."""
 
     fragments: dict[bytes, Fragment] = attrs.field(factory=dict)
@@ -41,10 +41,10 @@ class Mirror:
     is_outdated: bool = False
     """True while the node knows that its drive is outdated, and reviews its records."""
 
-    def named(self) -> set[bytes]:
+    def referenced_chunks(self) -> set[bytes]:
         """Return the digests of all chunks referenced by records and fragments."""
         fragment_records = [fragment.as_record() for fragment in self.fragments.values()]
-        records = (*self.records.values(), *self.held.values(), *fragment_records)
+        records = (*self.records.values(), *self.fallback_records.values(), *fragment_records)
         return {digest for record in records for digest in record.chunk_digests()}
 
     def track_hint(self, row: bytes, exists: bool, is_target_down: bool) -> None:
@@ -54,29 +54,29 @@ class Mirror:
         else:
             self.hints.pop(row, None)
 
-    def seems(self, row: bytes) -> Record:
+    def intact_record(self, row: bytes) -> Record:
         """Return the record in an owned row. For a corrupt row, return its last intact value."""
-        return self.rotten.get(row, self.records.get(row, EMPTY))
+        return self.corrupt_records.get(row, self.records.get(row, EMPTY))
 
-    def holds(self, row: bytes, actor: str, counter: int) -> bool:
+    def covers_dot(self, row: bytes, actor: str, counter: int) -> bool:
         """Return True if the drive's causal context covers a version, even a superseded one."""
-        records = (self.records.get(row), self.held.get(row))
-        return any(knows(record, actor, counter) for record in records)
+        records = (self.records.get(row), self.fallback_records.get(row))
+        return any(knows_dot(record, actor, counter) for record in records)
 
-    def known(self, row: bytes) -> Record:
+    def merged_record(self, row: bytes) -> Record:
         """Return the merge of the owned and the fallback record.
 
         Use only the resulting context: the merge ignores the bucket's conflict resolution mode.
         """
         owned_record = self.records.get(row)
-        fallback_record = self.held.get(row)
+        fallback_record = self.fallback_records.get(row)
         if owned_record is None:
             return fallback_record or EMPTY
         return owned_record if fallback_record is None else owned_record.merge(fallback_record)
 
 
 @attrs.frozen
-class Located:
+class RowLocation:
     """The key and the bucket that a row belongs to."""
 
     file: FileId
@@ -88,7 +88,7 @@ def covers(context: Context, other_context: Context) -> bool:
     return all(counter <= context.get(actor, 0) for actor, counter in other_context.items())
 
 
-def describe(record: Record) -> str:
+def describe_record(record: Record) -> str:
     """Format a record's dots as `[n1.2 n3.1x] with context {n1:2,n3:1}`, where x is a tombstone."""
     dots = " ".join(version.id + ("x" if version.deleted else "") for version in record.versions)
     context = ",".join(f"{actor}:{counter}" for actor, counter in record.context.items())
@@ -99,5 +99,5 @@ def dots_of(record: Record) -> list[tuple[str, int]]:
     return [(version.actor, version.counter) for version in record.versions]
 
 
-def knows(record: Record | None, actor: str, counter: int) -> bool:
+def knows_dot(record: Record | None, actor: str, counter: int) -> bool:
     return record is not None and counter <= record.context.get(actor, 0)

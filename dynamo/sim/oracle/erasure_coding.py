@@ -10,7 +10,7 @@ from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.disk.chunks import digest_of
-from dynamo.sim.oracle.fragments import Place, RowContent, content_of, describe_places
+from dynamo.sim.oracle.fragments import FragmentPlace, RowContent, content_of, describe_places
 from dynamo.sim.oracle.quiescent import FinalChecks
 from dynamo.sim.world.schedule import EPOCH_S, START_S
 
@@ -18,34 +18,36 @@ from dynamo.sim.world.schedule import EPOCH_S, START_S
 class ErasureCodingChecks(FinalChecks):
     """Final erasure coding checks. They require a stable ring."""
 
-    def has_recovered(self) -> bool:
+    def confirm_recovery(self) -> bool:
         """Return True if all lost fragments have been rebuilt."""
-        fragment_checks = self.registry.coded
-        if not fragment_checks.spare:
+        fragment_checks = self.registry.fragment_checks
+        if not fragment_checks.min_parity:
             return True
-        for content in fragment_checks.gone.keys() - fragment_checks.revived:
-            placement = self._plan_of(content[0])
+        for content in fragment_checks.lost_places.keys() - fragment_checks.revived_bodies:
+            placement = self._find_placement(content[0])
             if (
                 placement
                 and fragment_checks.is_coded(content)
-                and not _wanted(*placement) <= fragment_checks.places[content]
+                and not _expected_places(*placement) <= fragment_checks.places[content]
             ):
                 return False
-        if any(self._damaged()):
+        if any(self._describe_damage()):
             return False
-        fragment_checks.gone.clear()
+        fragment_checks.lost_places.clear()
         return True
 
-    def faults(self) -> Iterator[str]:
+    def describe_problems(self) -> Iterator[str]:
         """Describe each missing, surplus or corrupt fragment, and each replica not yet encoded."""
-        fragment_checks = self.registry.coded
-        allowed_places = dict[RowContent, set[Place]]()
+        fragment_checks = self.registry.fragment_checks
+        allowed_places = dict[RowContent, set[FragmentPlace]]()
         for node, row, plan, key, version in self._large_versions():
             content = (row, content_id(version.chunks))
-            label = self.registry.told(row)
-            allowed_places[content] = _wanted(plan, key)
+            label = self.registry.describe_row(row)
+            allowed_places[content] = _expected_places(plan, key)
             places = fragment_checks.places.get(content, set())
-            if content in fragment_checks.revived and not fragment_checks.survives(content, 0):
+            if content in fragment_checks.revived_bodies and not fragment_checks.can_survive(
+                content, 0
+            ):
                 allowed_places[content] = places
             elif version.coded and not allowed_places[content] <= places:
                 yield f"{label} lacks fragments: {describe_places(places)}"
@@ -53,54 +55,60 @@ class ErasureCodingChecks(FinalChecks):
                 yield f"{node} still has a full replica of {label}: {describe_places(places)}"
         for content, places in fragment_checks.places.items():
             if surplus_places := places - allowed_places.get(content, set()):
-                label = self.registry.told(content[0])
+                label = self.registry.describe_row(content[0])
                 yield f"fragments of {label} are left: {describe_places(surplus_places)}"
-        yield from self._damaged()
+        yield from self._describe_damage()
         for node in self.world.running():
             if self.world.node(node).erasure_coding.builder.builds:
                 yield f"{node} is still building a fragment"
 
     def check(self) -> None:
         """Report the first deviation from the expected fragment placement, if any."""
-        if problem := next(self.faults(), ""):
-            self.broken("I25", f"At rest, {problem}")
+        if problem := next(self.describe_problems(), ""):
+            self.record_violation("I25", f"At rest, {problem}")
         else:
-            self.held("I25", sum(map(len, self.registry.coded.places.values())))
+            self.record_pass("I25", sum(map(len, self.registry.fragment_checks.places.values())))
 
     def _large_versions(self) -> Iterator[tuple[str, bytes, CodePlan, bytes, Version]]:
         for node, mirror in self.registry.mirrors.items():
             for row, record in mirror.records.items():
-                if any(v.chunks for v in record.versions) and (placement := self._plan_of(row)):
+                if any(v.chunks for v in record.versions) and (
+                    placement := self._find_placement(row)
+                ):
                     yield from (
                         (node, row, *placement, v) for v in large_versions(placement[1], record)
                     )
 
-    def _plan_of(self, row: bytes) -> tuple[CodePlan, bytes] | None:
+    def _find_placement(self, row: bytes) -> tuple[CodePlan, bytes] | None:
         """Return a row's fragment placement and key, or None if its bucket is deleted."""
         location = self.registry.locate(row)
-        rings = self.rest.rings
-        if location is None or self.registry.is_gone(row):
+        rings = self.idle_checks.rings
+        if location is None or self.registry.is_bucket_deleted(row):
             return None
         bucket = self.registry.buckets[location.file[0]][location.bucket.generation]
         replicas = self.world.hosts[self.world.names[0]].config.replication.n
-        plan = CodePlan.make(bucket, replicas, rings.latest.version, rings.rings()[0])
+        plan = CodePlan.make(bucket, replicas, rings.latest.version, rings.active_rings()[0])
         return plan, location.file[1].encode()
 
     def _is_due(self, version: Version) -> bool:
         """Return False if clock skew has given the version a future timestamp."""
         return wall_ms_of(version.stamp) / 1000 < EPOCH_S + self.world.schedule.now - START_S
 
-    def _damaged(self) -> Iterator[str]:
+    def _describe_damage(self) -> Iterator[str]:
         for node, mirror in self.registry.mirrors.items():
             chunks = self.world.hosts[node].drive.chunks_durable
-            is_damaged = node in self.live.spoiled
+            is_damaged = node in self.live_checks.data_lost_at
             for row, fragment in mirror.fragments.items():
                 content = content_of(row, fragment)
-                for digest in () if content in self.registry.coded.revived else fragment.own_chunks:
+                for digest in (
+                    ()
+                    if content in self.registry.fragment_checks.revived_bodies
+                    else fragment.own_chunks
+                ):
                     data = chunks.get(digest)
                     if data is None or (is_damaged and digest_of(data) != digest):
-                        yield f"{node} lacks a chunk of {self.registry.told(content[0])}"
+                        yield f"{node} lacks a chunk of {self.registry.describe_row(content[0])}"
 
 
-def _wanted(plan: CodePlan, key: bytes) -> set[Place]:
+def _expected_places(plan: CodePlan, key: bytes) -> set[FragmentPlace]:
     return {(node, plan.k, index) for node, index in plan.holders(key).items()}

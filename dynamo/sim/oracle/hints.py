@@ -15,8 +15,8 @@ from dynamo.errors import Corrupt
 from dynamo.kernel.model.record import Context, Record
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.row_codec import HINT
-from dynamo.sim.oracle.disk_mirror import Mirror, covers
-from dynamo.sim.oracle.visibility import Losses
+from dynamo.sim.oracle.disk_mirror import DriveMirror, covers
+from dynamo.sim.oracle.visibility import LossTracker
 from dynamo.sim.world.memory_tables import Changes
 from dynamo.sim.world.schedule import START_S
 
@@ -30,88 +30,97 @@ class TrackedHint:
     target: str
 
     context: Context
-    at: float
+    written_at: float
     """The commit time, in virtual seconds."""
 
 
-class Drives(Protocol):
+class DriveRegistry(Protocol):
     """The interface that `HintChecks` requires of `DiskRegistry`."""
 
-    mirrors: dict[str, Mirror]
-    losses: Losses
+    mirrors: dict[str, DriveMirror]
+    losses: LossTracker
     now: Callable[[], float]
     owners: Callable[[bytes], tuple[str, ...]]
 
     @property
-    def held(self) -> Callable[[str], None]: ...
+    def record_pass(self) -> Callable[[str], None]: ...
 
-    def broken(self, invariant: str, message: str) -> None: ...
+    def record_violation(self, invariant: str, message: str) -> None: ...
 
-    def hinted(self, row: bytes, target: str) -> list[str]: ...
+    def find_hint_holders(self, row: bytes, target: str) -> list[str]: ...
 
-    def target(self, hint_row: bytes) -> str: ...
+    def hint_target(self, hint_row: bytes) -> str: ...
 
-    def told(self, row: bytes) -> str: ...
+    def describe_row(self, row: bytes) -> str: ...
 
 
 @attrs.define(eq=False)
 class HintChecks:
     """Tracks the hints on all drives, and checks each deletion."""
 
-    registry: Drives
-    _tracked: dict[tuple[str, bytes], TrackedHint] = attrs.field(factory=dict)
+    registry: DriveRegistry
+    _pending_hints: dict[tuple[str, bytes], TrackedHint] = attrs.field(factory=dict)
     """The pending hints, by (node, hint row)."""
 
-    def committed(self, node: str, changes: Changes) -> None:
+    def handle_commit(self, node: str, changes: Changes) -> None:
         """Track a commit's new hints and check its deleted ones. Requires updated shadow copies."""
         for hint_row, (_, new_data) in changes.get("hints", {}).items():
             if new_data is not None:
-                self._track(node, hint_row, new_data)
-            elif hint := self._tracked.pop((node, hint_row), None):
-                self._dropped(node, hint)
+                self._track_hint(node, hint_row, new_data)
+            elif hint := self._pending_hints.pop((node, hint_row), None):
+                self._check_dropped_hint(node, hint)
 
-    def forget(self, drive: str) -> None:
+    def forget_drive(self, drive: str) -> None:
         """Stop tracking the hints on, or addressed to, a drive that has lost data."""
         remaining_hints = {
-            key: hint for key, hint in self._tracked.items() if drive not in (key[0], hint.target)
+            key: hint
+            for key, hint in self._pending_hints.items()
+            if drive not in (key[0], hint.target)
         }
-        self._tracked = remaining_hints
+        self._pending_hints = remaining_hints
 
-    def left(self, drive: str) -> None:
+    def handle_departure(self, drive: str) -> None:
         """Stop tracking the hints on a node that has left. It can rejoin only with an empty
         disk."""
-        self._tracked = {key: hint for key, hint in self._tracked.items() if key[0] != drive}
+        self._pending_hints = {
+            key: hint for key, hint in self._pending_hints.items() if key[0] != drive
+        }
 
-    def before(self, cutoff: float) -> list[tuple[str, TrackedHint]]:
+    def written_before(self, cutoff: float) -> list[tuple[str, TrackedHint]]:
         """Return (node, hint) for each hint last written no later than `cutoff`."""
-        return [(node, hint) for (node, _), hint in self._tracked.items() if hint.at <= cutoff]
+        return [
+            (node, hint)
+            for (node, _), hint in self._pending_hints.items()
+            if hint.written_at <= cutoff
+        ]
 
-    def _track(self, node: str, hint_row: bytes, data: bytes) -> None:
-        target = self.registry.target(hint_row)
+    def _track_hint(self, node: str, hint_row: bytes, data: bytes) -> None:
+        target = self.registry.hint_target(hint_row)
         try:
             hint = HINT.decode(hint_row, data)
         except Corrupt:
             return
-        row = row_keys.row(hint.bucket_id, hint.key)
-        context = dict(self.registry.mirrors[node].known(row).context)
+        row = row_keys.row_key(hint.bucket_id, hint.key)
+        context = dict(self.registry.mirrors[node].merged_record(row).context)
         now = self.registry.now() + START_S
-        self._tracked[node, hint_row] = TrackedHint(row, target, context, now)
+        self._pending_hints[node, hint_row] = TrackedHint(row, target, context, now)
 
-    def _dropped(self, node: str, hint: TrackedHint) -> None:
+    def _check_dropped_hint(self, node: str, hint: TrackedHint) -> None:
         """Check that a deleted hint's data was delivered."""
-        problem = self.lacking(hint.row, hint.context, hint.target)
+        problem = self.delivery_problem(hint.row, hint.context, hint.target)
         if not problem:
-            self.registry.held("I7")
+            self.registry.record_pass("I7")
             return
-        self.registry.broken(
+        self.registry.record_violation(
             "I7",
-            f"{node} dropped its hint for {hint.target} of {self.registry.told(hint.row)}, which "
-            f"stood for {hint.context}. But {problem}",
+            f"{node} dropped its hint for {hint.target} of "
+            f"{self.registry.describe_row(hint.row)}, which stood for {hint.context}. But "
+            f"{problem}",
         )
 
     # Fallback replicas.
 
-    def delivered(self, node: str, row: bytes, old_record: Record) -> bool:
+    def confirm_delivery(self, node: str, row: bytes, old_record: Record) -> bool:
         """Return True if all hint targets have the fallback record `old_record`.
 
         The record may then have been deleted and recreated within one commit, which looks like a
@@ -119,34 +128,37 @@ class HintChecks:
         """
         targets = [
             hint.target
-            for (holder, _), hint in self._tracked.items()
+            for (holder, _), hint in self._pending_hints.items()
             if (holder, hint.row) == (node, row)
         ]
         mirrors = [self.registry.mirrors.get(target) for target in targets]
         if not mirrors or not all(
-            mirror and covers(mirror.known(row).context, old_record.context) for mirror in mirrors
+            mirror and covers(mirror.merged_record(row).context, old_record.context)
+            for mirror in mirrors
         ):
             return False
-        self.registry.held("I7")
+        self.registry.record_pass("I7")
         return True
 
-    def lacking(self, row: bytes, context: Context, target: str) -> str:
+    def delivery_problem(self, row: bytes, context: Context, target: str) -> str:
         """Describe which node has not yet received a hinted write, or return "".
 
         If `target` no longer owns the key, each owner must store the write or have a pending hint.
         """
         registry = self.registry
         owners = self.registry.owners(row)
-        if registry.losses.was_lost(row, context) or covers(self._known(target, row), context):
+        if registry.losses.was_lost(row, context) or covers(
+            self._stored_context(target, row), context
+        ):
             return ""
         if target in owners:
-            return f"{target} only knows {self._known(target, row)}"
+            return f"{target} only knows {self._stored_context(target, row)}"
         for owner in owners:
-            owner_context = self._known(owner, row)
-            if not covers(owner_context, context) and not registry.hinted(row, owner):
+            owner_context = self._stored_context(owner, row)
+            if not covers(owner_context, context) and not registry.find_hint_holders(row, owner):
                 return f"{owner} only knows {owner_context}, and there is no hint for it"
         return ""
 
-    def _known(self, node: str, row: bytes) -> Context:
+    def _stored_context(self, node: str, row: bytes) -> Context:
         mirror = self.registry.mirrors.get(node)
-        return {} if mirror is None else mirror.known(row).context
+        return {} if mirror is None else mirror.merged_record(row).context

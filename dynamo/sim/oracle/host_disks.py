@@ -10,7 +10,7 @@ from dynamo.kernel.ring.ring import Ring
 from dynamo.sim.world.world import World
 
 
-def uneven_shares(ring: Ring) -> Iterator[str]:
+def describe_uneven_shares(ring: Ring) -> Iterator[str]:
     """Describe each disk whose partition count is too low for its size."""
     for host in ring.hosts:
         members = on_host(ring.members, host)
@@ -26,13 +26,17 @@ def uneven_shares(ring: Ring) -> Iterator[str]:
                 )
 
 
-def unasked_changes(world: World, old_layout: Layout, layout: Layout) -> Iterator[str]:
+def describe_unrequested_changes(world: World, old_layout: Layout, layout: Layout) -> Iterator[str]:
     """Describe each way in which a new layout contradicts the configured disk lists."""
     members = {member.name: member for member in layout.next_members}
     for host in dict.fromkeys(map(host_of, members)):
-        disks = world.disks[host].listed
+        disks = world.disks[host].entries
         host_members = on_host(layout.next_members, host)
-        if disks and not old_layout.knows(host) and not any(member.size for member in host_members):
+        if (
+            disks
+            and not old_layout.has_member(host)
+            and not any(member.size for member in host_members)
+        ):
             yield f"{host} has disks, but enters the ring without sizes: {host_members}"
         for disk in disks:
             name = member_name(host, disk.index)

@@ -6,7 +6,7 @@ import attrs
 
 
 @attrs.frozen
-class Description:
+class Invariant:
     """A human-readable statement of an invariant."""
 
     promise: str
@@ -18,137 +18,137 @@ class Description:
     """True if only runs with `--operator` test it."""
 
 
-INVARIANTS: dict[str, Description] = {
-    "I1": Description(
+INVARIANTS: dict[str, Invariant] = {
+    "I1": Invariant(
         "No lost writes",
         "No acknowledged write is lost. After convergence, reads through any node with any R "
         "return it, unless it was superseded by a blind write or by one whose context covers it.",
     ),
-    "I2": Description(
+    "I2": Invariant(
         "Integrity",
         "Nodes invent no data. Every version that a client sees was written to this key by a "
         "client, and is complete.",
     ),
-    "I3": Description(
+    "I3": Invariant(
         "No resurrection",
         "Overwritten and deleted versions are not resurrected. After convergence, no node returns "
         "a version that an acknowledged write or delete superseded.",
     ),
-    "I4": Description(
+    "I4": Invariant(
         "No lost writes",
         "An old delete does not affect a key or bucket that was recreated after it.",
     ),
-    "I5": Description(
+    "I5": Invariant(
         "No lost writes",
         "Dots are unique: no two writes of a key ever have the same actor and counter.",
     ),
-    "I6": Description(
+    "I6": Invariant(
         "Converging",
         "Replicas converge: eventually all owners have equal records, fallbacks have none, and "
         "every referenced chunk exists. At all times, chunks are durable before their record, "
         "Merkle trees differ where records do, and reads repair the owners that respond.",
     ),
-    "I7": Description(
+    "I7": Invariant(
         "No lost writes",
         "A stored record never loses causal history. A fallback deletes a replica or a hint only "
         "after the owner has the data.",
     ),
-    "I8": Description(
+    "I8": Invariant(
         "No resurrection",
         "A write supersedes the versions in its causal context, which never become its siblings.",
     ),
-    "I9": Description(
+    "I9": Invariant(
         "Read-after-write",
         "With a strict quorum and R + W > N, reads and listings return every previously "
         "acknowledged version that is not superseded. Otherwise, reads return at least what all "
         "owners had stored. Both also hold during ring changes.",
     ),
-    "I10": Description(
+    "I10": Invariant(
         "Durable",
         "When a write is acknowledged, it is durable on W nodes.",
     ),
-    "I11": Description(
+    "I11": Invariant(
         "At most once",
         "Each attempt creates one version, even if peer requests are retried. Siblings result only "
         "from concurrent writes or attempts.",
     ),
-    "I12": Description(
+    "I12": Invariant(
         "Converging",
         "A listing returns exactly the readable keys, once each and in order. Each node's object "
         "and byte counts are correct.",
     ),
-    "I13": Description(
+    "I13": Invariant(
         "Integrity", "Content is never damaged. Clients get exactly the bytes that were stored."
     ),
-    "I14": Description(
+    "I14": Invariant(
         "Linearizable",
         "A bucket that is not linearizable rejects conditional writes with 501, without effect.",
     ),
-    "I15": Description(
+    "I15": Invariant(
         "Available",
         "Every operation succeeds in time once no fault has been active for a while. With one host "
         "down, requests that need two of three replicas still succeed.",
     ),
-    "I16": Description(
+    "I16": Invariant(
         "No lost writes",
         "Ring changes lose no data, and all nodes agree on each layout. Strict-quorum writes reach "
         "W owners in both rings, and reads switch only when every read quorum overlaps them. A "
         "node deletes data only if others have it. Eventually only owners store data, and nodes "
         "outside the ring serve no requests.",
     ),
-    "I18": Description(
+    "I18": Invariant(
         "Available",
         "Nodes do not leak timers.",
     ),
-    "I19": Description(
+    "I19": Invariant(
         "Linearizable",
         "Strict-quorum, last-write-wins buckets are linearizable per file. A conditional write "
         "creates at most one version despite retries, and none if it returned 412 or 404.",
     ),
-    "I20": Description(
+    "I20": Invariant(
         "Durable",
         "Replicas are on distinct hosts, both at acknowledgement and after convergence. Each disk "
         "gets partitions in proportion to its size, and leaves the ring only as configured.",
     ),
-    "I21": Description(
+    "I21": Invariant(
         "Feeds",
         "The change feed is complete: applying each file's highest-ordered change yields the "
         "store's state. It delivers only versions that clients wrote, never after their successor.",
     ),
-    "I22": Description(
+    "I22": Invariant(
         "No vanishing",
         "No file disappears without a delete. Of concurrent writes, at least one survives, "
         "regardless of clock skew.",
     ),
-    "I23": Description(
+    "I23": Invariant(
         "Version retention",
         "With versioning, each acknowledged write remains an object version with a stable id, "
         "until a client deletes that id.",
     ),
-    "I24": Description(
+    "I24": Invariant(
         "Idempotency",
         "With a strict quorum, resending an acknowledged write within the idempotency window has "
         "no effect.",
     ),
-    "I25": Description(
+    "I25": Invariant(
         "No lost writes",
         "Once any full replica of a version is freed, its fragments survive the loss of any M "
         "hosts. After convergence, all large versions are erasure-coded, with no missing or "
         "surplus fragments.",
     ),
-    "I26": Description(
+    "I26": Invariant(
         "No lost writes",
         "No operator command without `force` or `accept_loss` makes a file unrecoverable. A "
         "damaged file keeps its record.",
         needs_operator=True,
     ),
-    "I27": Description(
+    "I27": Invariant(
         "No lost writes",
         "Every file survives as many host failures as reported for its partition, apart from "
         "undetected corruption.",
         needs_operator=True,
     ),
-    "I28": Description(
+    "I28": Invariant(
         "Available",
         "Every ring or disk change completes, or correctly reports what blocks it. If that is free "
         "space, deleting files unblocks it.",
@@ -157,6 +157,6 @@ INVARIANTS: dict[str, Description] = {
 }
 """The invariants, by id.
 
-*At rest* means that all faults are healed and the cluster has converged (`Oracle.settled`).
+*At rest* means that all faults are healed and the cluster has converged (`Oracle.check_converged`).
 docs/internals/simulator.md lists when each check runs, and its exemptions.
 """

@@ -24,34 +24,34 @@ class ClientCall:
     """One operation in the history. A read is modelled as a precondition without an effect."""
 
     name: str
-    begun: float
-    ended: float
+    started_at: float
+    ended_at: float
 
-    needs: str | None = None
+    required_state: str | None = None
     """The state required for success, or None if unconditional."""
 
-    leaves: str | None = None
+    new_state: str | None = None
     """The state after a success, or None if the request changes nothing."""
 
-    answer: Literal["done", "differs", "unknown"] = "done"
+    outcome: Literal["done", "differs", "unknown"] = "done"
     """The result that the client observed.
 
     "differs": the file exists but fails the precondition. "unknown": the operation may take effect
     at any time after it began, or never.
     """
 
-    def after(self, state: str) -> str | None:
+    def next_state(self, state: str) -> str | None:
         """Return the state after this call, or None if it cannot happen in `state`."""
-        if self.answer == "differs":
-            return None if state in (ABSENT, self.needs) else state
-        if self.needs not in (None, state):
+        if self.outcome == "differs":
+            return None if state in (ABSENT, self.required_state) else state
+        if self.required_state not in (None, state):
             return None
-        return state if self.leaves is None else self.leaves
+        return state if self.new_state is None else self.new_state
 
     @property
     def is_read_only(self) -> bool:
         """True if the operation leaves the state unchanged."""
-        return self.leaves is None or self.answer == "differs"
+        return self.new_state is None or self.outcome == "differs"
 
 
 @attrs.frozen
@@ -69,11 +69,11 @@ class Contradiction:
 
 
 @attrs.frozen
-class _Prefix:
+class _PartialOrder:
     """A partial linearization: bitsets of the operations applied, and the resulting state."""
 
-    answered: int
-    unknown: int
+    completed_bits: int
+    unknown_bits: int
     state: str
 
 
@@ -81,94 +81,108 @@ def find_contradiction(
     calls: Iterable[ClientCall], steps_max: int = STEPS_MAX
 ) -> Contradiction | None:
     """Return None if the history of an initially absent file is linearizable."""
-    search = _Search(list(calls))
-    longest_prefix = _Prefix(0, 0, ABSENT)
+    search = _LinearizationSearch(list(calls))
+    longest_prefix = _PartialOrder(0, 0, ABSENT)
     stack = [longest_prefix]
     is_proven = False
     for _ in range(steps_max):
         prefix = stack.pop()
-        if _first_missing(prefix.answered) == len(search.answered):
+        if _lowest_unset_bit(prefix.completed_bits) == len(search.completed_calls):
             return None
         longest_prefix = max(
-            longest_prefix, prefix, key=lambda candidate: _first_missing(candidate.answered)
+            longest_prefix,
+            prefix,
+            key=lambda candidate: _lowest_unset_bit(candidate.completed_bits),
         )
         stack += reversed(
-            [extension for extension in search.longer(prefix) if search.is_new(extension)]
+            [
+                extension
+                for extension in search.extend_prefix(prefix)
+                if search.visit_prefix(extension)
+            ]
         )
         if not stack:
             is_proven = True
             break
     return Contradiction(
-        search.answered[_first_missing(longest_prefix.answered)], longest_prefix.state, is_proven
+        search.completed_calls[_lowest_unset_bit(longest_prefix.completed_bits)],
+        longest_prefix.state,
+        is_proven,
     )
 
 
-class _Search:
+class _LinearizationSearch:
     """Generates and memoizes partial linearizations."""
 
     def __init__(self, calls: list[ClientCall]) -> None:
-        self.answered = sorted((c for c in calls if c.answer != "unknown"), key=lambda c: c.ended)
-        self._unknown = [c for c in calls if c.answer == "unknown" and not c.is_read_only]
-        self._unknown.sort(key=lambda call: call.begun)
-        self._needed = {ABSENT, *(call.needs for call in calls)}
-        self._seen: dict[tuple[int, str], list[int]] = {}
-        self._earliest = [inf]
+        self.completed_calls = sorted(
+            (c for c in calls if c.outcome != "unknown"), key=lambda c: c.ended_at
+        )
+        self._unknown_calls = [c for c in calls if c.outcome == "unknown" and not c.is_read_only]
+        self._unknown_calls.sort(key=lambda call: call.started_at)
+        self._required_states = {ABSENT, *(call.required_state for call in calls)}
+        self._visited_states: dict[tuple[int, str], list[int]] = {}
+        self._earliest_starts = [inf]
         """Element i is the earliest start time of the operations in `answered[i:]`."""
-        for call in reversed(self.answered):
-            self._earliest.append(min(call.begun, self._earliest[-1]))
-        self._earliest.reverse()
+        for call in reversed(self.completed_calls):
+            self._earliest_starts.append(min(call.started_at, self._earliest_starts[-1]))
+        self._earliest_starts.reverse()
 
-    def longer(self, prefix: _Prefix) -> Iterator[_Prefix]:
+    def extend_prefix(self, prefix: _PartialOrder) -> Iterator[_PartialOrder]:
         """Yield the extensions of a partial linearization by one operation, most promising
         first."""
-        first_index = _first_missing(prefix.answered)
-        deadline = self.answered[first_index].ended
+        first_index = _lowest_unset_bit(prefix.completed_bits)
+        deadline = self.completed_calls[first_index].ended_at
         writes = []
-        for index in range(first_index, len(self.answered)):
-            if self._earliest[index] > deadline:
+        for index in range(first_index, len(self.completed_calls)):
+            if self._earliest_starts[index] > deadline:
                 break
-            call = self.answered[index]
-            if prefix.answered >> index & 1 or call.begun > deadline:
+            call = self.completed_calls[index]
+            if prefix.completed_bits >> index & 1 or call.started_at > deadline:
                 continue
-            state = call.after(prefix.state)
+            state = call.next_state(prefix.state)
             if state is None:
                 continue
-            extension = _Prefix(prefix.answered | 1 << index, prefix.unknown, state)
+            extension = _PartialOrder(
+                prefix.completed_bits | 1 << index, prefix.unknown_bits, state
+            )
             if call.is_read_only:
                 yield extension  # Postponing a read-only operation never helps.
                 return
             writes.append(extension)
         yield from writes
-        yield from self._with_unknown(prefix, deadline)
+        yield from self._extend_with_unknown(prefix, deadline)
 
-    def _with_unknown(self, prefix: _Prefix, deadline: float) -> Iterator[_Prefix]:
+    def _extend_with_unknown(
+        self, prefix: _PartialOrder, deadline: float
+    ) -> Iterator[_PartialOrder]:
         """Yield extensions of `prefix` by one operation of unknown outcome, skipping duplicates."""
         tried_effects = set()
-        for index, call in enumerate(self._unknown):
-            if call.begun > deadline:
+        for index, call in enumerate(self._unknown_calls):
+            if call.started_at > deadline:
                 return
-            state = call.after(prefix.state)
-            effect = (call.needs, state if state in self._needed else None)
+            state = call.next_state(prefix.state)
+            effect = (call.required_state, state if state in self._required_states else None)
             if (
                 state is not None
-                and not prefix.unknown >> index & 1
+                and not prefix.unknown_bits >> index & 1
                 and effect not in tried_effects
             ):
                 tried_effects.add(effect)
-                yield _Prefix(prefix.answered, prefix.unknown | 1 << index, state)
+                yield _PartialOrder(prefix.completed_bits, prefix.unknown_bits | 1 << index, state)
 
-    def is_new(self, prefix: _Prefix) -> bool:
+    def visit_prefix(self, prefix: _PartialOrder) -> bool:
         """Memoize a partial linearization, and return False if it is redundant.
 
         It is redundant if the same state was reached with a subset of its indeterminate operations.
         """
-        visited_masks = self._seen.setdefault((prefix.answered, prefix.state), [])
-        if any(mask & prefix.unknown == mask for mask in visited_masks):
+        visited_masks = self._visited_states.setdefault((prefix.completed_bits, prefix.state), [])
+        if any(mask & prefix.unknown_bits == mask for mask in visited_masks):
             return False
-        visited_masks.append(prefix.unknown)
+        visited_masks.append(prefix.unknown_bits)
         return True
 
 
-def _first_missing(bits: int) -> int:
+def _lowest_unset_bit(bits: int) -> int:
     """Return the index of the lowest unset bit."""
     return (~bits & bits + 1).bit_length() - 1

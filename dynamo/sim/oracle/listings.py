@@ -7,30 +7,30 @@ from itertools import cycle, product
 
 import msgspec
 
-from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
+from dynamo.kernel.coordinator.buckets.bucket_totals import CACHE_S
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.clients.operations import DELIMITERS
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle.quiescent import FinalChecks
-from dynamo.sim.world.history import FileId, folder_of, path
+from dynamo.sim.world.history import FileId, folder_of, format_file_id
 
-WHOLE = 1000
+FULL_PAGE_SIZE = 1000
 """The page size at which a listing has a single page."""
 
-PAGE = 3
+SMALL_PAGE_SIZE = 3
 PAGES_MAX = 50
 
 
 class ListingChecks(FinalChecks):
-    def listings(self, visible_ids: dict[FileId, frozenset[str]]) -> None:
+    def check_listings(self, visible_ids: dict[FileId, frozenset[str]]) -> None:
         """Check that every node lists exactly the readable keys, and reports correct totals.
 
         `visible_ids` maps each key to the write ids that reads returned.
         """
-        visible_ids = self._revived() | visible_ids
+        visible_ids = self._revived_files() | visible_ids
         jobs = [
-            (node, bucket, WHOLE if (number + node_index) % 3 == 0 else PAGE)
+            (node, bucket, FULL_PAGE_SIZE if (number + node_index) % 3 == 0 else SMALL_PAGE_SIZE)
             for number, bucket in enumerate(BUCKETS)
             for node_index, node in enumerate(self.world.running())
         ]
@@ -48,31 +48,33 @@ class ListingChecks(FinalChecks):
                     problem = (
                         "is listed but not found" if key in etags else "is found but not listed"
                     )
-                    self._broken(f"{path((bucket, key))} {problem} at {node}")
-                elif not self._is_among(etags[key], readable_keys[key]):
+                    self._record_violation(f"{format_file_id((bucket, key))} {problem} at {node}")
+                elif not self._is_etag_among(etags[key], readable_keys[key]):
                     problem = (
                         f"is listed with ETag {etags[key][:12]} but read as "
                         f"{sorted(readable_keys[key])}"
                     )
-                    self._broken(f"{path((bucket, key))} {problem} at {node}")
+                    self._record_violation(f"{format_file_id((bucket, key))} {problem} at {node}")
                 else:
-                    self.held("I12")
-        self._folders(visible_ids)
-        self._totals()
-        self._bucket_totals(Counter(bucket for (bucket, _), ids in visible_ids.items() if ids))
+                    self.record_pass("I12")
+        self._check_folders(visible_ids)
+        self._check_node_totals()
+        self._check_bucket_totals(
+            Counter(bucket for (bucket, _), ids in visible_ids.items() if ids)
+        )
 
-    def _revived(self) -> dict[FileId, frozenset[str]]:
+    def _revived_files(self) -> dict[FileId, frozenset[str]]:
         """Return the writes of files that a disk rollback resurrected without their fragments.
 
         Such files are listed but unreadable.
         """
         return {
             file: frozenset(write.id for write in writes)
-            for file, writes in self.history.at.items()
-            if self.registry.coded.is_unreadable(file)
+            for file, writes in self.history.writes_by_file.items()
+            if self.registry.fragment_checks.is_unreadable(file)
         }
 
-    def _folders(self, visible_ids: dict[FileId, frozenset[str]]) -> None:
+    def _check_folders(self, visible_ids: dict[FileId, frozenset[str]]) -> None:
         """Check that delimited listings return exactly the common prefixes of the readable keys."""
         nodes = cycle(self.world.running())
         for bucket, delimiter in product(BUCKETS, filter(None, DELIMITERS)):
@@ -86,11 +88,11 @@ class ListingChecks(FinalChecks):
             expected_keys = {folder_of(key, delimiter) or key for key in keys}
             if etags is not None and (wrong_keys := expected_keys.symmetric_difference(etags)):
                 subject = f"{bucket} with the delimiter {delimiter!r}"
-                self._broken(
+                self._record_violation(
                     f"the listing of {subject} at {node} is wrong about {sorted(wrong_keys)}"
                 )
 
-    def _is_among(self, etag: str, ids: frozenset[str]) -> bool:
+    def _is_etag_among(self, etag: str, ids: frozenset[str]) -> bool:
         write = self.history.by_etag.get(etag)
         return write is not None and write.id in ids
 
@@ -98,26 +100,30 @@ class ListingChecks(FinalChecks):
         self,
         node: str,
         bucket: str,
-        limit: int = WHOLE,
+        limit: int = FULL_PAGE_SIZE,
         *,
-        must: bool = True,
+        must_succeed: bool = True,
         r: int | None = None,
         delimiter: str = "",
     ) -> dict[str, str] | None:
         """Return a bucket's ETags by key, with "" for common prefixes.
 
-        Return None if a request fails. If `must` is set, also report the failure as a violation.
+        Return None if a request fails. If `must_succeed` is set, also report the failure as a violation.
         """
         options = {"limit": str(limit)} if r is None else {"limit": str(limit), "r": str(r)}
         if delimiter:
             options["delimiter"] = delimiter
         etags: dict[str, str] = {}
         for _ in range(PAGES_MAX):
-            response = await self.clients.ask_reconnecting(node, requests.get_page(bucket, options))
+            response = await self.clients.send_reconnecting(
+                node, requests.get_page(bucket, options)
+            )
             if response.status != 200:
                 error = response.failed or response.status
-                if must:
-                    self._broken(f"{node} answered {error} to a listing of {bucket} at rest")
+                if must_succeed:
+                    self._record_violation(
+                        f"{node} answered {error} to a listing of {bucket} at rest"
+                    )
                 return None
             page = msgspec.json.decode(response.body)
             etags.update((entry["key"], entry["etag"]) for entry in page["objects"])
@@ -127,50 +133,52 @@ class ListingChecks(FinalChecks):
             options["start_after"] = page["next"]
         return etags
 
-    def _totals(self) -> None:
+    def _check_node_totals(self) -> None:
         """Check each node's own object and byte counts. Its figures for peers may be stale."""
         for node in self.world.running():
-            response = self.clients.answer(node, request_bytes(b"GET", b"/v1/cluster", []))
+            response = self.clients.send_and_wait(node, request_bytes(b"GET", b"/v1/cluster", []))
             if response.status != 200:
-                self._broken(f"{node} did not answer GET /v1/cluster at rest")
+                self._record_violation(f"{node} did not answer GET /v1/cluster at rest")
                 continue
             hosts = msgspec.json.decode(response.body)["members"]
             for member in (
                 process for host in hosts for process in host.get("processes") or [host]
             ):
                 if member["name"] == node:
-                    self._count(node, (member["objects"], member["bytes"]))
+                    self._check_totals(node, (member["objects"], member["bytes"]))
 
-    def _count(self, node: str, reported_totals: tuple[int, int]) -> None:
+    def _check_totals(self, node: str, reported_totals: tuple[int, int]) -> None:
         records = self.registry.mirrors[node].records.values()
         live_records = [record for record in records if any(not v.deleted for v in record.versions)]
         total_bytes = sum(v.size for record in records for v in record.versions)
         if reported_totals == (len(live_records), total_bytes):
-            self.held("I12")
-        elif self.rest.doubtful(node):
+            self.record_pass("I12")
+        elif self.idle_checks.has_skewed_counts(node):
             # A node cannot know what a corrupt row held. Its next start counts everything again.
-            self.live.excused["totals after damage"] += 1
+            self.live_checks.exemptions["totals after damage"] += 1
         else:
             actual_totals = f"it has {len(live_records)} objects and {total_bytes} bytes"
-            self._broken(f"{node} reports the totals {reported_totals}, but {actual_totals}")
+            self._record_violation(
+                f"{node} reports the totals {reported_totals}, but {actual_totals}"
+            )
 
-    def _bucket_totals(self, file_counts: Counter[str]) -> None:
+    def _check_bucket_totals(self, file_counts: Counter[str]) -> None:
         """Check bucket object counts reported as accurate against the readable `file_counts`."""
         nodes = self.world.running()
-        if any(self.rest.doubtful(node) for node in nodes):
+        if any(self.idle_checks.has_skewed_counts(node) for node in nodes):
             return
         for node in nodes:
-            problems = self._wrong_totals(node, file_counts)
+            problems = self._describe_wrong_totals(node, file_counts)
             if problems:
-                # Counts are cached for up to `FRESH_S`.
-                self.world.run_for(FRESH_S)
-                problems = self._wrong_totals(node, file_counts)
+                # Counts are cached for up to `CACHE_S`.
+                self.world.run_for(CACHE_S)
+                problems = self._describe_wrong_totals(node, file_counts)
             for message in problems:
-                self._broken(message)
+                self._record_violation(message)
 
-    def _wrong_totals(self, node: str, file_counts: Counter[str]) -> list[str]:
+    def _describe_wrong_totals(self, node: str, file_counts: Counter[str]) -> list[str]:
         """Describe each wrong object count that `node` reports as accurate."""
-        response = self.clients.answer(node, request_bytes(b"GET", b"/v1/buckets", []))
+        response = self.clients.send_and_wait(node, request_bytes(b"GET", b"/v1/buckets", []))
         if response.status != 200:
             return [f"{node} did not answer GET /v1/buckets at rest"]
         problems = []
@@ -179,7 +187,7 @@ class ListingChecks(FinalChecks):
             if bucket["name"] not in BUCKETS:
                 continue  # The oracle has not read the files of other buckets.
             if bucket["objects"] == readable_count:
-                self.held("I12")
+                self.record_pass("I12")
             elif bucket["exact"]:
                 reported_count = f"{bucket['objects']} files in {bucket['name']}"
                 problems.append(
@@ -187,5 +195,5 @@ class ListingChecks(FinalChecks):
                 )
         return problems
 
-    def _broken(self, message: str) -> None:
-        self.broken("I12", message)
+    def _record_violation(self, message: str) -> None:
+        self.record_violation("I12", message)

@@ -22,18 +22,18 @@ class NodeViews:
     """Start of the current period in which all nodes are up and none is in disk recovery, or
     None."""
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Poll the nodes' views. Call periodically."""
         now = self.world.schedule.now
-        self.all_up_since = (self.all_up_since or now) if self.is_well() else None
-        self.recovered_since = (self.recovered_since or now) if self.is_whole() else None
+        self.all_up_since = (self.all_up_since or now) if self.is_all_up() else None
+        self.recovered_since = (self.recovered_since or now) if self.is_recovered() else None
 
-    def is_well(self, coordinator: str = "") -> bool:
+    def is_all_up(self, coordinator: str = "") -> bool:
         """Return True if all nodes are running and consider each other up, even in disk recovery.
 
         The view of `coordinator` is checked too, since it may have left the ring.
         """
-        names = self.world.present()
+        names = self.world.present_nodes()
         nodes = [
             self.world.hosts[name].node
             for name in ([*names, coordinator] if coordinator else names)
@@ -42,21 +42,21 @@ class NodeViews:
             node and node.view.joined and all(map(node.view.is_healthy, names)) for node in nodes
         )
 
-    def is_whole(self, down_nodes: Sequence[str] = ()) -> bool:
+    def is_recovered(self, down_nodes: Sequence[str] = ()) -> bool:
         """Return True if all nodes consider each other up and have finished disk recovery.
 
         `down_nodes` are excluded, and must be considered down.
         """
-        names = self.world.present()
+        names = self.world.present_nodes()
         return all(
             node is not None
             and node.view.joined
-            and not node.node_state.refilling
+            and not node.node_state.is_refilling
             and all(node.view.is_healthy(name) == (name not in down_nodes) for name in names)
             for node in (self.world.hosts[name].node for name in names if name not in down_nodes)
         )
 
-    def mistaken(self) -> list[str]:
+    def describe_stale_views(self) -> list[str]:
         """Describe each case in which a node considers a stopped member to be up."""
         running_nodes = self.world.running()
         return [
@@ -66,24 +66,24 @@ class NodeViews:
             if member.liveness in ("alive", "suspect") and member.name not in running_nodes
         ]
 
-    def is_away(self, name: str, peer: str) -> bool:
+    def is_seen_down(self, name: str, peer: str) -> bool:
         """Return True if the node `name` believes that the other one is down."""
         node = self.world.hosts[name].node
-        return node is not None and not sees(node.view, peer)
+        return node is not None and not is_seen_up(node.view, peer)
 
-    def serves(self, name: str, since: float) -> bool:
+    def is_member_since(self, name: str, since: float) -> bool:
         """Return True if the node belongs to the cluster and was first started before `since`."""
-        joined_at = self.world.since.get(name)
+        joined_at = self.world.member_since.get(name)
         return joined_at is not None and joined_at <= since and name not in self.world.absent
 
     def is_outdated(self, name: str, change: BucketChange) -> bool:
         """Return True if a node missed a bucket change, and would serve without catching up."""
         node = self.world.hosts[name].node
-        if node is None or node.view.peers.unmet or node.view.gossip.is_mute:
+        if node is None or node.view.peers.awaiting_handshake or node.view.gossip.is_mute:
             return False
-        return node.buckets.get(change.bucket).exists == change.deletes
+        return node.buckets.get(change.bucket).exists == change.is_delete
 
 
-def sees(view: ClusterView, name: str) -> bool:
+def is_seen_up(view: ClusterView, name: str) -> bool:
     """Return True if a node believes that a member is up or suspect."""
-    return view.is_healthy(name) or view.is_doubtful(name)
+    return view.is_healthy(name) or view.is_suspected(name)

@@ -16,60 +16,66 @@ from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.ring.ring import position
 from dynamo.kernel.storage.records import record_rows
 from dynamo.kernel.storage.records.record_rows import RECORDS
-from dynamo.sim.oracle.disk_mirror import Located, describe
+from dynamo.sim.oracle.disk_mirror import RowLocation, describe_record
 
 if TYPE_CHECKING:
     from dynamo.kernel.storage.records.merkle_index import MerkleIndex
     from dynamo.sim.oracle.ring_changes import RingChecks
 
-AGAIN_S = 1.0
+CHECK_INTERVAL_S = 1.0
 """Interval between checks."""
 
-Pair = tuple[bytes, str, str]
+OwnerPair = tuple[bytes, str, str]
 """A row, and two of its owners."""
 
 
 @attrs.define(eq=False)
-class TreeChecks:
+class MerkleTreeChecks:
     """Periodically compares Merkle trees with the stored records."""
 
     rings: RingChecks
     _checked_at: float = float("-inf")
-    _differing: dict[Pair, tuple[Record, Record]] = attrs.field(factory=dict)
+    _differing_records: dict[OwnerPair, tuple[Record, Record]] = attrs.field(factory=dict)
     """The records that differed between healthy nodes at the last check."""
 
-    _told: set[Pair] = attrs.field(factory=set)
+    _reported_pairs: set[OwnerPair] = attrs.field(factory=set)
     """The (row, owner, owner) combinations already reported as violations."""
 
-    def look(self) -> None:
-        """Compare trees and records, at most once per `AGAIN_S`."""
+    def poll(self) -> None:
+        """Compare trees and records, at most once per `CHECK_INTERVAL_S`."""
         now = self.rings.world.schedule.now
-        if now - self._checked_at < AGAIN_S:
+        if now - self._checked_at < CHECK_INTERVAL_S:
             return
         self._checked_at = now
-        touched_rows = self.rings.live.registry.touched
-        rows = dict.fromkeys((*touched_rows, *(row for row, _, _ in self._differing)))
-        previous_records, self._differing = self._differing, {}
+        touched_rows = self.rings.live_checks.registry.touched_rows
+        rows = dict.fromkeys((*touched_rows, *(row for row, _, _ in self._differing_records)))
+        previous_records, self._differing_records = self._differing_records, {}
         touched_rows.clear()
         merkle_indexes = {
             name: merkle_index
-            for name in self.rings.world.present()
-            if (merkle_index := self._of(name))
+            for name in self.rings.world.present_nodes()
+            if (merkle_index := self._usable_index(name))
         }
         for row in rows:
             self._check_row(row, merkle_indexes, previous_records)
 
-    def _of(self, name: str) -> MerkleIndex | None:
+    def _usable_index(self, name: str) -> MerkleIndex | None:
         """Return a node's Merkle index, or None if it is incomplete or the node is impaired."""
         host = self.rings.world.hosts[name]
         node = host.node
         machine = host.machine
         drive = host.drive
-        if node is None or machine.paused or machine.burden or drive.stalled or drive.slow > 1.0:
+        if (
+            node is None
+            or machine.paused
+            or machine.event_cost_s
+            or drive.stalled
+            or drive.slowdown > 1.0
+        ):
             return None
         if not node.view.joined or node.view.layout != self.rings.latest:
             return None
-        if self.rings.live.damaged.get(name) == host.starts:
+        if self.rings.live_checks.damaged_starts.get(name) == host.start_count:
             return None  # Its trees still describe a corrupt row as it was before the damage.
         return node.merkle_index if node.merkle_index.is_complete else None
 
@@ -77,10 +83,10 @@ class TreeChecks:
         self,
         row: bytes,
         merkle_indexes: dict[str, MerkleIndex],
-        previous_records: dict[Pair, tuple[Record, Record]],
+        previous_records: dict[OwnerPair, tuple[Record, Record]],
     ) -> None:
         """Compare the records of a row between all pairs of its owners."""
-        registry = self.rings.live.registry
+        registry = self.rings.live_checks.registry
         location = registry.locate(row)
         owners = [owner for owner in self.rings.owners(row) if owner in registry.mirrors]
         for first_owner, second_owner in combinations(owners, 2):
@@ -90,7 +96,7 @@ class TreeChecks:
             )
             if (
                 location is None
-                or (row, first_owner, second_owner) in self._told
+                or (row, first_owner, second_owner) in self._reported_pairs
                 or first_record.has_same_versions(second_record)
             ):
                 continue
@@ -100,10 +106,10 @@ class TreeChecks:
                 or first_owner not in merkle_indexes
                 or second_owner not in merkle_indexes
             ):
-                registry.touched[row] = None  # Retry at the next check.
+                registry.touched_rows[row] = None  # Retry at the next check.
                 continue
             pair = (row, first_owner, second_owner)
-            self._differing[pair] = (first_record, second_record)
+            self._differing_records[pair] = (first_record, second_record)
             old_records = previous_records.get(pair)
             # A commit replaces the object, so the same objects mean that nothing was written since.
             if (
@@ -111,7 +117,7 @@ class TreeChecks:
                 and old_records[0] is first_record
                 and old_records[1] is second_record
             ):
-                self._compare(pair, location, merkle_indexes)
+                self._compare_leaves(pair, location, merkle_indexes)
 
     def _is_damaged(self, name: str, row: bytes) -> bool:
         """Return True if a row is corrupt, even undetected or restored from a snapshot.
@@ -119,34 +125,34 @@ class TreeChecks:
         Until the repair, the tree reflects the row's original value.
         """
         data = self.rings.world.hosts[name].drive.view().get(RECORDS, row) or b""
-        return data != b"" and record_rows.decode(RECORDS, row, data).is_corrupt
+        return data != b"" and record_rows.decode_stored(RECORDS, row, data).is_corrupt
 
-    def _compare(
-        self, pair: Pair, location: Located, merkle_indexes: dict[str, MerkleIndex]
+    def _compare_leaves(
+        self, pair: OwnerPair, location: RowLocation, merkle_indexes: dict[str, MerkleIndex]
     ) -> None:
         """Report a violation if two owners' records differ but their Merkle trees match."""
         row, first_owner, second_owner = pair
-        live_checks = self.rings.live
+        live_checks = self.rings.live_checks
         first_hash, second_hash = [
-            _leaf(merkle_indexes[name], location) for name in (first_owner, second_owner)
+            _leaf_hash(merkle_indexes[name], location) for name in (first_owner, second_owner)
         ]
         if first_hash != second_hash:
-            live_checks.tally.held("I6")
+            live_checks.tally.record_pass("I6")
             return
-        self._told.add(pair)
+        self._reported_pairs.add(pair)
         states = [
-            describe(live_checks.registry.mirrors[name].records.get(row, EMPTY))
+            describe_record(live_checks.registry.mirrors[name].records.get(row, EMPTY))
             for name in pair[1:]
         ]
-        live_checks.broken(
+        live_checks.record_violation(
             "I6",
             f"the Merkle trees of {first_owner} and {second_owner} are equal for "
-            f"{live_checks.registry.told(row)}, but {first_owner} has {states[0]} and "
+            f"{live_checks.registry.describe_row(row)}, but {first_owner} has {states[0]} and "
             f"{second_owner} has {states[1]}",
         )
 
 
-def _leaf(merkle_index: MerkleIndex, location: Located) -> int:
+def _leaf_hash(merkle_index: MerkleIndex, location: RowLocation) -> int:
     """Return the hash of the leaf that contains a key."""
     bucket_id = location.bucket.bucket_id
     partition, leaf = merkle_index.shape.locate(position(bucket_id, location.file[1].encode()))

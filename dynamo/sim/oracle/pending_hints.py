@@ -12,9 +12,9 @@ import attrs
 
 from dynamo.sim.oracle import causality
 from dynamo.sim.oracle.listings import ListingChecks
-from dynamo.sim.oracle.operations import keeps_siblings, n_r_w
+from dynamo.sim.oracle.operations import effective_quorums, keeps_siblings
 from dynamo.sim.oracle.quiescent import FinalChecks
-from dynamo.sim.world.history import FileId, Write, path
+from dynamo.sim.world.history import FileId, Write, format_file_id
 from dynamo.sim.world.schedule import START_S
 
 IN_FLIGHT_MAX_S = 6.0
@@ -25,7 +25,7 @@ FILES_MAX = 24
 
 
 @attrs.frozen
-class Shown:
+class VisibleVersions:
     """The versions of a key that one read or listing returned."""
 
     node: str
@@ -33,152 +33,184 @@ class Shown:
     r: int
     ids: frozenset[str]
 
-    newest: bool
+    is_listing: bool
     """True if this is from a listing, which shows only the newest version."""
 
     @property
-    def told(self) -> str:
+    def description(self) -> str:
         """A description for violation messages."""
-        source = "the listing" if self.newest else "a read"
+        source = "the listing" if self.is_listing else "a read"
         return f"{source} by {self.node} at R={self.r}, which shows {sorted(self.ids)}"
 
 
 class PendingHintChecks(FinalChecks):
     # When all nodes are back.
 
-    def hinted(self, rows: Sequence[bytes]) -> list[bytes]:
+    def hinted_rows(self, rows: Sequence[bytes]) -> list[bytes]:
         """Return the rows that have a pending hint for one of their owners."""
         return [
             row
             for row in rows
             if self.registry.locate(row) is not None
-            and any(self.registry.hinted(row, owner) for owner in self.rest.owners(row))
+            and any(
+                self.registry.find_hint_holders(row, owner)
+                for owner in self.idle_checks.owners(row)
+            )
         ]
 
-    def readable(self, rows: Sequence[bytes]) -> None:
+    def check_readable(self, rows: Sequence[bytes]) -> None:
         """Check that acknowledged writes are visible before their hints are delivered.
 
         A returning owner reports that it may be stale, so fallbacks are queried too.
         """
-        files = self._files(rows)
+        files = self._sibling_files(rows)
         nodes = self.world.running()
         # Compute this first, since read repair changes records and hints.
-        expected_ids = {v.id for file in files for v in self._writes(file) if self._is_known_of(v)}
-        for observation in self._ask(files, nodes):
+        expected_ids = {
+            v.id
+            for file in files
+            for v in self._file_writes(file)
+            if self._is_expected_by_owners(v)
+        }
+        for observation in self._read_and_list(files, nodes):
             self._check_current(observation, expected_ids)
 
-    def _check_current(self, observation: Shown, expected_ids: set[str]) -> None:
+    def _check_current(self, observation: VisibleVersions, expected_ids: set[str]) -> None:
         """Check that a response has all required versions, and no superseded one."""
         file = observation.file
         r = observation.r
-        missing_write = self._lacking(
+        missing_write = self._find_missing_write(
             observation, lambda write: self._quorums_overlap(write, r) or write.id in expected_ids
         )
         if missing_write:
-            self._lost(missing_write, observation, "as soon as all nodes were back")
-        writes = self._writes(file)
+            self._report_lost_write(missing_write, observation, "as soon as all nodes were back")
+        writes = self._file_writes(file)
         strict_writes = [
             w for w in writes if w.id in observation.ids or self._quorums_overlap(w, r)
         ]
         now = self.registry.now() + START_S
-        pair = causality.stale(observation.ids, strict_writes, now, self.live.uncovered)
+        pair = causality.find_stale_version(
+            observation.ids, strict_writes, now, self.live_checks.excuse_reappearance
+        )
         if (
             pair is not None
             and self._quorums_overlap(pair[0], r)
-            and not self.rest.forgotten(pair[1])
+            and not self.idle_checks.was_lost(pair[1])
         ):
             newer, older = pair
-            self.broken(
+            self.record_violation(
                 "I3",
-                f"{older.id} of {path(file)} is in {observation.told} as soon as all nodes "
-                f"were back, although {newer.id} had replaced it; "
-                f"{self.live.locations(newer, older)}; {self.rest.records(file)}",
+                f"{older.id} of {format_file_id(file)} is in {observation.description} as "
+                f"soon as all nodes were back, although {newer.id} had replaced it; "
+                f"{self.live_checks.describe_locations(newer, older)}; "
+                f"{self.idle_checks.describe_records(file)}",
             )
 
     def _quorums_overlap(self, write: Write, r: int) -> bool:
         """Return True if R + W > N for this write."""
-        n, _, w = n_r_w(write.bucket, self.live.members, w=write.w)
+        n, _, w = effective_quorums(write.bucket, self.live_checks.member_count, w=write.w)
         return r + w > n
 
-    def _is_known_of(self, write: Write) -> bool:
+    def _is_expected_by_owners(self, write: Write) -> bool:
         """Return True if each owner has the write, or was down and expects hints.
 
         Such an owner counts toward a quorum only once the hint holders have responded. An owner
         that merely timed out is unaware of its hints.
         """
-        if write.ended + IN_FLIGHT_MAX_S > self.world.schedule.now:
+        if write.ended_at + IN_FLIGHT_MAX_S > self.world.schedule.now:
             return False
         for dot in sorted(self.registry.dots.get(write.id, ())):
-            holders = self.registry.holders(dot)
-            owners = self.rest.owners(dot[0])
+            holders = self.registry.find_holders(dot)
+            owners = self.idle_checks.owners(dot[0])
             if owners and all(
-                owner in holders or self.registry.missed(dot, owner) for owner in owners
+                owner in holders or self.registry.is_hinted_while_down(dot, owner)
+                for owner in owners
             ):
                 return True
         return False
 
     # During a partition.
 
-    def reachable(self, rows: Sequence[bytes], isolated_nodes: Sequence[str]) -> None:
+    def check_reachable(self, rows: Sequence[bytes], isolated_nodes: Sequence[str]) -> None:
         """Check that empty responses from fallbacks never hide a reachable owner's version."""
-        split_rows = [row for row in rows if self._few(row, isolated_nodes)]
+        split_rows = [row for row in rows if self._has_split_owners(row, isolated_nodes)]
         nodes = [node for node in self.world.running() if node not in isolated_nodes]
         started_at = self.world.schedule.now
-        for observation in self._ask(self._files(split_rows)[:FILES_MAX], nodes):
-            if observation.r != n_r_w(observation.file[0], self.live.members)[1]:
+        for observation in self._read_and_list(self._sibling_files(split_rows)[:FILES_MAX], nodes):
+            if (
+                observation.r
+                != effective_quorums(observation.file[0], self.live_checks.member_count)[1]
+            ):
                 continue
-            missing_write = self._lacking(
+            missing_write = self._find_missing_write(
                 observation,
-                partial(self._is_there, away=isolated_nodes, began=started_at, r=observation.r),
+                partial(
+                    self._must_be_visible,
+                    isolated_nodes=isolated_nodes,
+                    started_at=started_at,
+                    r=observation.r,
+                ),
             )
             if missing_write:
-                self._lost(
+                self._report_lost_write(
                     missing_write, observation, f"while {', '.join(isolated_nodes)} are partitioned"
                 )
 
-    def _few(self, row: bytes, isolated_nodes: Sequence[str]) -> bool:
+    def _has_split_owners(self, row: bytes, isolated_nodes: Sequence[str]) -> bool:
         """Return True if some, but not all, of a row's owners are partitioned away."""
-        owners = self.rest.owners(row)
+        owners = self.idle_checks.owners(row)
         return 0 < sum(owner not in isolated_nodes for owner in owners) < len(owners)
 
-    def _is_there(self, write: Write, away: Sequence[str], began: float, r: int) -> bool:
-        """Return True if a read that started at the time `began` must return `write`.
+    def _must_be_visible(
+        self, write: Write, isolated_nodes: Sequence[str], started_at: float, r: int
+    ) -> bool:
+        """Return True if a read that started at the time `started_at` must return `write`.
 
         It must if a reachable owner stored the write, and fewer than R reachable owners lacked it.
         """
-        if write.ended + IN_FLIGHT_MAX_S > began:
+        if write.ended_at + IN_FLIGHT_MAX_S > started_at:
             return False
         arrivals = self.registry.arrivals
-        data_lost_at = self.live.spoiled
+        data_lost_at = self.live_checks.data_lost_at
         for dot in sorted(self.registry.dots.get(write.id, ())):
-            owners = [(owner,) for owner in self.rest.owners(dot[0]) if owner not in away]
+            owners = [
+                (owner,) for owner in self.idle_checks.owners(dot[0]) if owner not in isolated_nodes
+            ]
             missing_count = sum(
-                not arrivals.everywhere(dot, owner, began, data_lost_at) for owner in owners
+                not arrivals.is_on_all_owners(dot, owner, started_at, data_lost_at)
+                for owner in owners
             )
-            delivered_at = write.ended + IN_FLIGHT_MAX_S
+            delivered_at = write.ended_at + IN_FLIGHT_MAX_S
             if missing_count < r and any(
-                arrivals.everywhere(dot, owner, delivered_at, data_lost_at) for owner in owners
+                arrivals.is_on_all_owners(dot, owner, delivered_at, data_lost_at)
+                for owner in owners
             ):
                 return True
         return False
 
     # Shared helpers.
 
-    def _writes(self, file: FileId) -> list[Write]:
-        return self.history.at.get(file, [])
+    def _file_writes(self, file: FileId) -> list[Write]:
+        return self.history.writes_by_file.get(file, [])
 
-    def _files(self, rows: Sequence[bytes]) -> list[FileId]:
+    def _sibling_files(self, rows: Sequence[bytes]) -> list[FileId]:
         locations = [self.registry.locate(row) for row in rows]
         files = sorted({location.file for location in locations if location is not None})
         return [file for file in files if keeps_siblings(file[0])]
 
-    def _ask(self, files: Sequence[FileId], nodes: Sequence[str]) -> list[Shown]:
+    def _read_and_list(
+        self, files: Sequence[FileId], nodes: Sequence[str]
+    ) -> list[VisibleVersions]:
         """Read and list the keys through each of the nodes. Requests that fail are left out."""
-        read_quorums = {file: n_r_w(file[0], self.live.members)[1] for file in files}
+        read_quorums = {
+            file: effective_quorums(file[0], self.live_checks.member_count)[1] for file in files
+        }
         listings: list[tuple[str, str, int, dict[str, str]]] = []
 
         async def list_through(node: str, bucket: str, r: int) -> None:
-            etags = await ListingChecks(self.rest).list_bucket(node, bucket, must=False, r=r)
+            etags = await ListingChecks(self.idle_checks).list_bucket(
+                node, bucket, must_succeed=False, r=r
+            )
             if etags is not None:
                 listings.append((node, bucket, r, etags))
 
@@ -194,8 +226,8 @@ class PendingHintChecks(FinalChecks):
             for node in nodes
         ]
         observations = [
-            Shown(read.entry, read.file, read.r or 0, read.shown, False)
-            for read in self.rest.reads(jobs, must=False)
+            VisibleVersions(read.coordinator, read.file, read.r or 0, read.visible_writes, False)
+            for read in self.idle_checks.run_reads(jobs, must_succeed=False)
         ]
         for node, bucket, r, etags in listings:
             for file in [file for file in files if file[0] == bucket]:
@@ -204,26 +236,30 @@ class PendingHintChecks(FinalChecks):
                     continue  # Too few owners can read the file now.
                 write = None if etag is None else self.history.by_etag.get(etag)
                 ids = frozenset((write.id,)) if write is not None else frozenset()
-                observations.append(Shown(node, file, r, ids, True))
+                observations.append(VisibleVersions(node, file, r, ids, True))
         return observations
 
-    def _lacking(self, observation: Shown, is_required: Callable[[Write], bool]) -> Write | None:
+    def _find_missing_write(
+        self, observation: VisibleVersions, is_required: Callable[[Write], bool]
+    ) -> Write | None:
         """Return a write that satisfies `is_required` but is not in the response, or None."""
-        writes = self._writes(observation.file)
+        writes = self._file_writes(observation.file)
         lost_ids = self.registry.losses.lost_writes
         required_writes = [
-            v for v in causality.owed(writes) if v.id not in lost_ids and is_required(v)
+            v for v in causality.required_writes(writes) if v.id not in lost_ids and is_required(v)
         ]
         if required_writes:
-            self.held("I1")
-        if observation.newest and observation.ids:
+            self.record_pass("I1")
+        if observation.is_listing and observation.ids:
             return None  # A listing shows one version of the key. Any of them will do.
         return next((v for v in required_writes if v.id not in observation.ids), None)
 
-    def _lost(self, write: Write, observation: Shown, occasion: str) -> None:
-        self.broken(
+    def _report_lost_write(self, write: Write, observation: VisibleVersions, occasion: str) -> None:
+        self.record_violation(
             "I1",
-            f"{write.id} of {path(observation.file)}, acknowledged at {write.ended:.3f} by "
-            f"{write.entry}, is not in {observation.told} {occasion}; "
-            f"{self.live.locations(write)}; {self.rest.records(observation.file)}",
+            f"{write.id} of {format_file_id(observation.file)}, acknowledged at "
+            f"{write.ended_at:.3f} by {write.coordinator}, is not in "
+            f"{observation.description} {occasion}; "
+            f"{self.live_checks.describe_locations(write)}; "
+            f"{self.idle_checks.describe_records(observation.file)}",
         )

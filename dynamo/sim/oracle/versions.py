@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 
 from dynamo.kernel.model.formats.versions import NULL, version_id_of
-from dynamo.sim.clients.races import EXACT
+from dynamo.sim.clients.races import LINEARIZABLE_BUCKETS
 from dynamo.sim.oracle.quiescent import FinalChecks
-from dynamo.sim.world.history import VersionListing, path
+from dynamo.sim.world.history import VersionListing, format_file_id
 
 
 class VersionChecks(FinalChecks):
@@ -15,20 +15,24 @@ class VersionChecks(FinalChecks):
         """List each file's versions, and check that listing and all earlier ones."""
         nodes = self.world.running()
         versioned_buckets = {
-            bucket for bucket, settings in EXACT.items() if settings.versioning == "Enabled"
+            bucket
+            for bucket, settings in LINEARIZABLE_BUCKETS.items()
+            if settings.versioning == "Enabled"
         }
         for number, file in enumerate(
-            sorted(file for file in self.history.at if file[0] in versioned_buckets)
+            sorted(file for file in self.history.writes_by_file if file[0] in versioned_buckets)
         ):
             node = nodes[number % len(nodes)]
             final_listing = self.world.schedule.wait(self.clients.list_versions(node, file))
             if final_listing is None:
-                self.broken("I15", f"{node} does not list the versions of {path(file)} at rest")
+                self.record_violation(
+                    "I15", f"{node} does not list the versions of {format_file_id(file)} at rest"
+                )
             else:
                 self._require_stored(final_listing)
             for listing in self.history.version_listings.get(file, ()):
                 self._require_acknowledged(listing)
-                self._require_no_others(listing)
+                self._require_no_extras(listing)
 
     def _require_stored(self, listing: VersionListing) -> None:
         """Check that every version ever stored is listed, including those of unanswered
@@ -45,41 +49,53 @@ class VersionChecks(FinalChecks):
             if key != listing.file[1] or version_id in (NULL, *removed_ids):
                 continue
             if version_id in listing.etags:
-                self.held("I23")
+                self.record_pass("I23")
             elif self.registry.losses.is_lost(dot):
-                self.live.excused["disk lost"] += 1
+                self.live_checks.exemptions["disk lost"] += 1
             else:
-                message = f"The version {version_id} of {path(listing.file)} is gone"
-                self.broken("I23", f"{message}, although nobody deleted it")
+                message = f"The version {version_id} of {format_file_id(listing.file)} is gone"
+                self.record_violation("I23", f"{message}, although nobody deleted it")
 
     def _require_acknowledged(self, listing: VersionListing) -> None:
         """Check that a listing includes all previously acknowledged, undeleted versions."""
         removals = self.history.removals.get(listing.file, ())
-        removed_etags = {removal.etag for removal in removals if removal.begun < listing.ended}
-        for write in self.history.at[listing.file]:
-            if write.outcome != "acked" or write.deletes or write.ended >= listing.begun:
+        removed_etags = {
+            removal.etag for removal in removals if removal.started_at < listing.ended_at
+        }
+        for write in self.history.writes_by_file[listing.file]:
+            if write.outcome != "acked" or write.is_delete or write.ended_at >= listing.started_at:
                 continue
             if write.etag in (*listing.etags.values(), *removed_etags):
-                self.held("I23")
+                self.record_pass("I23")
             elif write.id in self.registry.losses.lost_writes:
-                self.live.excused["disk lost"] += 1
+                self.live_checks.exemptions["disk lost"] += 1
             else:
-                message = f"{write.id} of {path(write.file)}, acknowledged at {write.ended:.3f}"
-                self.broken("I23", f"{message}, is not among the versions at {listing.begun:.3f}")
+                message = (
+                    f"{write.id} of {format_file_id(write.file)}, acknowledged at "
+                    f"{write.ended_at:.3f}"
+                )
+                self.record_violation(
+                    "I23", f"{message}, is not among the versions at {listing.started_at:.3f}"
+                )
 
-    def _require_no_others(self, listing: VersionListing) -> None:
+    def _require_no_extras(self, listing: VersionListing) -> None:
         """Check for duplicate versions from one attempt (I11), and for resurrected ones (I3)."""
         for etag, count in Counter(filter(None, listing.etags.values())).items():
             write = self.history.by_etag.get(etag)
             if write is None or write.file != listing.file:
-                self.broken("I2", f"Nobody wrote a version of {path(listing.file)}, ETag {etag}")
-            elif count > write.tries:
-                message = f"{write.id} of {path(write.file)} has {count} versions"
-                self.broken("I24" if write.is_recalled else "I11", message)
+                self.record_violation(
+                    "I2", f"Nobody wrote a version of {format_file_id(listing.file)}, ETag {etag}"
+                )
+            elif count > write.attempt_count:
+                message = f"{write.id} of {format_file_id(write.file)} has {count} versions"
+                self.record_violation("I24" if write.is_idempotent_resend else "I11", message)
         for removal in self.history.removals.get(listing.file, ()):
-            if removal.is_acked and removal.ended < listing.begun:
+            if removal.is_acked and removal.ended_at < listing.started_at:
                 if removal.version_id in listing.etags:
-                    message = f"The deleted version {removal.version_id} of {path(listing.file)}"
-                    self.broken("I3", f"{message} is listed at {listing.begun:.3f}")
+                    message = (
+                        f"The deleted version {removal.version_id} of "
+                        f"{format_file_id(listing.file)}"
+                    )
+                    self.record_violation("I3", f"{message} is listed at {listing.started_at:.3f}")
                 else:
-                    self.held("I3")
+                    self.record_pass("I3")

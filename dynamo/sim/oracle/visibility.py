@@ -1,7 +1,7 @@
 """Tracks when versions reached their owners, and which data disk faults destroyed.
 
-A version stored on all owners must be visible with any R; `Visibility` determines when that holds.
-`Losses` records unavoidable data loss, which the oracle exempts.
+A version stored on all owners must be visible with any R; `ArrivalTimes` determines when that holds.
+`LossTracker` records unavoidable data loss, which the oracle exempts.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 import attrs
 
 from dynamo.kernel.model.record import Context, Record, Version
-from dynamo.sim.oracle.disk_mirror import Mirror, dots_of, knows
+from dynamo.sim.oracle.disk_mirror import DriveMirror, dots_of, knows_dot
 from dynamo.sim.world.history import History
 
 Dot = tuple[bytes, str, int]
@@ -19,26 +19,26 @@ Dot = tuple[bytes, str, int]
 
 
 @attrs.define(eq=False)
-class Visibility:
+class ArrivalTimes:
     """When each version last arrived on each owner's drive."""
 
-    _at: dict[Dot, dict[str, float]] = attrs.field(factory=dict)
+    _arrived_at: dict[Dot, dict[str, float]] = attrs.field(factory=dict)
     """Arrival times in virtual seconds, by dot and node."""
 
-    def note(self, dot: Dot, node: str, now: float) -> None:
+    def record_arrival(self, dot: Dot, node: str, now: float) -> None:
         """Record that the drive of `node` has received a version that it did not have."""
-        self._at.setdefault(dot, {})[node] = now
+        self._arrived_at.setdefault(dot, {})[node] = now
 
-    def left(self, dot: Dot, node: str) -> None:
+    def record_removal(self, dot: Dot, node: str) -> None:
         """Record that the drive of `node` has lost or dropped a version."""
-        self._at.get(dot, {}).pop(node, None)
+        self._arrived_at.get(dot, {}).pop(node, None)
 
-    def forget(self, node: str) -> None:
+    def forget_drive(self, node: str) -> None:
         """Discard the arrival times of a drive that has left the cluster."""
-        for arrival_times in self._at.values():
+        for arrival_times in self._arrived_at.values():
             arrival_times.pop(node, None)
 
-    def everywhere(
+    def is_on_all_owners(
         self, dot: Dot, owners: Sequence[str], since: float, data_lost_at: Mapping[str, float]
     ) -> bool:
         """Return True if a version must be visible at any read quorum from the time `since`.
@@ -46,93 +46,98 @@ class Visibility:
         All owners must have stored it by then, and one must have lost no data afterwards. The
         others are required to detect their loss and query that owner.
         """
-        arrival_times = self._at.get(dot, {})
+        arrival_times = self._arrived_at.get(dot, {})
         if not owners or any(arrival_times.get(owner, since + 1.0) > since for owner in owners):
             return False
         return any(data_lost_at.get(owner, -1.0) < arrival_times[owner] for owner in owners)
 
 
 @attrs.define(eq=False)
-class Losses:
+class LossTracker:
     """Data destroyed by disk faults, and versions resurrected by disk rollbacks."""
 
     history: History
-    mirrors: dict[str, Mirror]
-    lost: dict[bytes, list[Context]] = attrs.field(factory=dict)
+    mirrors: dict[str, DriveMirror]
+    lost_contexts: dict[bytes, list[Context]] = attrs.field(factory=dict)
     """Causal contexts whose only replica was lost, by row."""
 
     lost_writes: set[str] = attrs.field(factory=set)
     """Ids of the writes whose only replica was lost."""
 
-    undone: set[Dot] = attrs.field(factory=set)
+    reinstated_dots: set[Dot] = attrs.field(factory=set)
     """Versions that are current again, because the only record superseding them was lost."""
 
-    put_back: set[str] = attrs.field(factory=set)
+    restored_writes: set[str] = attrs.field(factory=set)
     """Ids of purged writes that a rollback has restored, until their node has reviewed its records.
 
     The node serves them if it starts without contact to any other. No other node may store them.
     """
 
-    _revived: dict[tuple[str, bytes], set[tuple[str, int]]] = attrs.field(factory=dict)
+    _revived_dots: dict[tuple[str, bytes], set[tuple[str, int]]] = attrs.field(factory=dict)
     """Dots restored by a disk rollback, by node and row."""
 
     def was_lost(self, row: bytes, context: Context) -> bool:
         """Return True if the only replica of part of this causal context was lost."""
         return any(
             counter > 0 and counter <= lost_context.get(actor, 0)
-            for lost_context in self.lost.get(row, ())
+            for lost_context in self.lost_contexts.get(row, ())
             for actor, counter in context.items()
         )
 
     def is_lost(self, dot: Dot) -> bool:
         """Return True if this version may have existed only on a drive that lost it."""
         row, actor, counter = dot
-        return any(counter <= lost_context.get(actor, 0) for lost_context in self.lost.get(row, ()))
+        return any(
+            counter <= lost_context.get(actor, 0)
+            for lost_context in self.lost_contexts.get(row, ())
+        )
 
     def record_rollback(
         self, node: str, row: bytes, old_record: Record, new_record: Record, purged_context: Context
     ) -> None:
         """Record the versions restored by a disk rollback, and exempt those already purged.
 
-        `was_revived` handles tombstone purges that began before the rollback and complete after it.
+        `excuse_revived` handles tombstone purges that began before the rollback and complete after it.
         """
-        self._revived.setdefault((node, row), set()).update(
+        self._revived_dots.setdefault((node, row), set()).update(
             {*dots_of(new_record)} - {*dots_of(old_record)}
         )
         for version in new_record.versions:
-            if knows(old_record, version.actor, version.counter):
+            if knows_dot(old_record, version.actor, version.counter):
                 continue
             write = self.history.by_etag.get(version.etag)
             peer_records = [
-                m.known(row) for m in self.mirrors.values() if m.known(row) != new_record
+                m.merged_record(row)
+                for m in self.mirrors.values()
+                if m.merged_record(row) != new_record
             ]
             is_remembered = any(
-                knows(record, version.actor, version.counter) for record in peer_records
+                knows_dot(record, version.actor, version.counter) for record in peer_records
             )
             if (
                 write
                 and not is_remembered
                 and version.counter <= purged_context.get(version.actor, 0)
             ):
-                self.put_back.add(write.id)
+                self.restored_writes.add(write.id)
 
-    def was_revived(self, node: str, row: bytes, version: Version) -> bool:
+    def excuse_revived(self, node: str, row: bytes, version: Version) -> bool:
         """If a disk rollback restored this deleted version, exempt it and return True."""
-        if (version.actor, version.counter) not in self._revived.get((node, row), ()):
+        if (version.actor, version.counter) not in self._revived_dots.get((node, row), ()):
             return False
         write = self.history.by_etag.get(version.etag)
         if write is not None:
-            self.put_back.add(write.id)
+            self.restored_writes.add(write.id)
         return True
 
     def end_rollback(self) -> None:
         """Revoke the exemptions, because the rolled-back node has reviewed its records."""
-        self.put_back.clear()
+        self.restored_writes.clear()
 
     def record_loss(self, row: bytes, old_record: Record, new_record: Record) -> None:
         """Record the causal history lost when a record regressed, unless another drive stores
         it."""
-        self._record_undone(row, old_record)
+        self._record_reinstated(row, old_record)
         lost_context = {
             actor: counter
             for actor, counter in old_record.context.items()
@@ -141,28 +146,28 @@ class Losses:
         if not lost_context:
             return
         for mirror in self.mirrors.values():
-            peer_context = mirror.known(row).context
+            peer_context = mirror.merged_record(row).context
             lost_context = {
                 actor: counter
                 for actor, counter in lost_context.items()
                 if counter > peer_context.get(actor, 0)
             }
         if lost_context:
-            self.lost.setdefault(row, []).append(lost_context)
+            self.lost_contexts.setdefault(row, []).append(lost_context)
         for version in old_record.versions:
             is_stored = any(
-                m.holds(row, version.actor, version.counter) for m in self.mirrors.values()
+                m.covers_dot(row, version.actor, version.counter) for m in self.mirrors.values()
             )
             write = self.history.by_etag.get(version.etag)
             if write is not None and not is_stored:
                 self.lost_writes.add(write.id)
 
-    def _record_undone(self, row: bytes, old_record: Record) -> None:
+    def _record_reinstated(self, row: bytes, old_record: Record) -> None:
         """Record the versions that only the lost record `old_record` had superseded.
 
         A delete need not advance the context, so comparing contexts would miss its loss.
         """
-        remaining_records = [mirror.known(row) for mirror in self.mirrors.values()]
+        remaining_records = [mirror.merged_record(row) for mirror in self.mirrors.values()]
         for actor, counter in {dot for record in remaining_records for dot in dots_of(record)}:
             superseding_records = [
                 record
@@ -170,9 +175,9 @@ class Losses:
                 if _has_replaced(record, actor, counter)
             ]
             if superseding_records == [old_record]:
-                self.undone.add((row, actor, counter))
+                self.reinstated_dots.add((row, actor, counter))
 
 
 def _has_replaced(record: Record, actor: str, counter: int) -> bool:
     """Return True if a record's context covers a version that the record no longer contains."""
-    return knows(record, actor, counter) and (actor, counter) not in dots_of(record)
+    return knows_dot(record, actor, counter) and (actor, counter) not in dots_of(record)

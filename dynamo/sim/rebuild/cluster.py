@@ -16,7 +16,7 @@ from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.identity.machines import Machines
 from dynamo.sim.world.monitored_disk import MonitoredDrive
-from dynamo.sim.world.reactor import Threads
+from dynamo.sim.world.reactor import ThreadScheduler
 from dynamo.sim.world.world import World
 
 CLUSTER = {"partitions": 8, "secret": "a secret that is long enough for all simulated nodes"}
@@ -48,7 +48,7 @@ class HealingCluster(Machines):
         super().__init__(seed, size, world)
         for name, host in world.hosts.items():
             rng = Random(f"{seed}:disk:{name}")
-            host.drive = MonitoredDrive(Threads(host.machine), rng, name, CHUNK_BYTES)
+            host.drive = MonitoredDrive(ThreadScheduler(host.machine), rng, name, CHUNK_BYTES)
         for name in world.names:
             world.start(name)
         self.await_ring(world.names)
@@ -107,12 +107,14 @@ class HealingCluster(Machines):
                 *filter(view.is_healthy, names)
             }
 
-        self.until(lambda: all(map(is_converged, names)), f"The ring did not become {names}")
+        self.wait_until(lambda: all(map(is_converged, names)), f"The ring did not become {names}")
 
     def await_collection(self, names: Sequence[str]) -> None:
         """Wait until these members have purged all tombstones."""
         tasks = [self.world.node(name).background.tombstone_collector for name in names]
-        self.until(lambda: not any(task.pending() for task in tasks), "Tombstones were not purged")
+        self.wait_until(
+            lambda: not any(task.pending() for task in tasks), "Tombstones were not purged"
+        )
 
     def list_set_aside(self) -> set[bytes]:
         """Return the keys that any member has set aside."""
@@ -128,7 +130,7 @@ class HealingCluster(Machines):
         """Let a host report a fault of a disk, or none. A host itself has no such state."""
         if not is_first(unit):
             disks = self.world.disks[host_of(unit)]
-            disks.listed = tuple(
+            disks.entries = tuple(
                 replace(disk, fault=fault) if disk.index == index_of(unit) else disk
-                for disk in disks.listed
+                for disk in disks.entries
             )

@@ -37,7 +37,7 @@ class RebuildRun:
         cluster = self.cluster
         for bucket, properties in BUCKETS.items():
             cluster.create_bucket(1, bucket, **properties)
-        if self._happens("erasure coding", 0.4):
+        if self._draw_event("erasure coding", 0.4):
             cluster.send(1, requests.put_code("coded", {"code": "2+1", "after_s": "0"}))
         self._write_files(self._hosts)
         outages: dict[str, Callable[[], None]] = {
@@ -50,15 +50,15 @@ class RebuildRun:
         event = self.rng.choice(list(outages))
         self.events.append(event)
         outages[event]()
-        self._watch()
+        self._probe_deleted_files()
         cluster.await_ring(cluster.world.names)
         self._check_files()
 
     # Outages.
 
     def _fail(self, unit: str) -> None:
-        self.cluster.fail(unit, has_power=not self._happens("power cut"))
-        self._stay_away(unit)
+        self.cluster.fail(unit, has_power=not self._draw_event("power cut"))
+        self._keep_down(unit)
         self.cluster.revive(unit)
 
     def _cut_off_one(self) -> None:
@@ -67,7 +67,7 @@ class RebuildRun:
         links = cluster.cut_off([host])
         cluster.world.run_for(self.rng.uniform(0, 10))
         self._write_files([host], self._isolated_writes, ["siblings"], w="1")
-        self._stay_away(host)
+        self._keep_down(host)
         cluster.reconnect(links)
 
     def _cut_off_two(self) -> None:
@@ -77,16 +77,18 @@ class RebuildRun:
         links = cluster.cut_off(minority)
         cluster.world.run_for(self.rng.uniform(10, 20))
         self._write_files(self._hosts, buckets=["siblings"] * 3)
-        self._disturb(minority)
+        self._inject_extra_fault(minority)
         cluster.world.run_for(2.5 * REBUILD_AFTER_S)
         if cluster.layout.evicted:
             raise ScenarioFailure("A side of a network partition was evicted.")
         cluster.reconnect(links)
         cluster.await_ring(cluster.world.names)
         nodes = [cluster.world.node(name) for name in cluster.world.names]
-        cluster.until(lambda: not any(node.records.hints.counts for node in nodes), "Hints stayed")
+        cluster.wait_until(
+            lambda: not any(node.records.hints.counts for node in nodes), "Hints stayed"
+        )
 
-    def _stay_away(self, unit: str) -> None:
+    def _keep_down(self, unit: str) -> None:
         """Keep a unit down until a random stage of its rebuild."""
         cluster = self.cluster
         other_hosts = [host for host in self._hosts if host != unit]
@@ -100,9 +102,11 @@ class RebuildRun:
             while not cluster.layout.evicted and schedule.now < deadline:
                 cluster.world.run_for(0.1)
             if not cluster.layout.evicted:
-                raise ScenarioFailure(f"{unit} was not evicted: {self._explain(other_hosts[0])}")
+                raise ScenarioFailure(
+                    f"{unit} was not evicted: {self._describe_problems(other_hosts[0])}"
+                )
             cluster.world.run_for(self.rng.expovariate(1.0))
-        self._disturb([unit])
+        self._inject_extra_fault([unit])
         if stage == "late":
             cluster.await_ring(cluster.list_without(unit))
             self._change_files(other_hosts)
@@ -111,23 +115,25 @@ class RebuildRun:
                 cluster.await_collection(cluster.list_without(unit))
             self._check_files(other_hosts)
 
-    def _disturb(self, absent_units: Sequence[str]) -> None:
+    def _inject_extra_fault(self, absent_units: Sequence[str]) -> None:
         """Add a fault that ends by itself."""
         world = self.cluster.world
         members = self.cluster.list_without(*absent_units)
         name = self.rng.choice(members)
-        if self._happens("a clock jumps", 0.3):
-            clocks = [world.hosts[member].wall for member in world.processes_of(host_of(name))]
+        if self._draw_event("a clock jumps", 0.3):
+            clocks = [
+                world.hosts[member].wall_clock for member in world.processes_of(host_of(name))
+            ]
             seconds = self.rng.choice((-86400, -600, 600, 86400))
             for clock in clocks:
                 clock.jump(seconds)
-                world.schedule.callLater(20.0, clock.set_right)
-        if self._happens("a disk is full", 0.3):
+                world.schedule.callLater(20.0, clock.synchronize)
+        if self._draw_event("a disk is full", 0.3):
             drive = world.hosts[name].drive
             drive.full = True
             world.run_for(self.rng.uniform(0, 15))
             drive.full = False
-        if self._happens("the cluster restarts", 0.3):
+        if self._draw_event("the cluster restarts", 0.3):
             for member in members:
                 world.cut_power(member)
             for member in self.rng.sample(members, len(members)):
@@ -147,22 +153,22 @@ class RebuildRun:
             path = f"{bucket}/{self.rng.getrandbits(32):x}"
             body = self.rng.randbytes(self.rng.choice((10, 4 * CHUNK_BYTES)))
             with suppress(ScenarioFailure):
-                self.cluster.put(self._choose(hosts), path, body, **options)
+                self.cluster.put(self._pick_machine(hosts), path, body, **options)
                 (self._files if files is None else files)[path] = body
 
     def _change_files(self, hosts: Sequence[str]) -> None:
         for path in self.rng.sample(sorted(self._files), len(self._files) // 3):
             del self._files[path]
             with suppress(ScenarioFailure):
-                self.cluster.delete(self._choose(hosts), path)
+                self.cluster.delete(self._pick_machine(hosts), path)
                 self._deleted.append(path)
         self._write_files(hosts)
 
-    def _watch(self) -> None:
+    def _probe_deleted_files(self) -> None:
         """Read deleted files through all nodes while a unit returns."""
         for path in self.rng.choices(self._deleted, k=WATCHED_READS) if self._deleted else ():
             self.cluster.world.run_for(self.rng.expovariate(0.7))
-            if self.cluster.get(self._choose(self._hosts), path, r="3").status in (200, 300):
+            if self.cluster.get(self._pick_machine(self._hosts), path, r="3").status in (200, 300):
                 raise ScenarioFailure(f"The deleted file {path} is served.")
 
     def _check_files(self, hosts: Sequence[str] = ()) -> None:
@@ -175,20 +181,20 @@ class RebuildRun:
                 path: body for path, body in writes if path.split("/")[1].encode() not in set_aside
             }
         for path, body in expected_bodies.items():
-            response = cluster.get(self._choose(hosts or self._hosts), path, r="3")
+            response = cluster.get(self._pick_machine(hosts or self._hosts), path, r="3")
             if response.status != 404 if body is None else response.body != body:
                 state = "deleted file" if body is None else "file"
                 summary = f"{response.status} {response.body[:200]!r}"
                 raise ScenarioFailure(f"The {state} {path} reads as {summary}.")
 
-    def _explain(self, host: str) -> str:
-        problems = self.cluster.read_problems(self._choose([host]))
+    def _describe_problems(self, host: str) -> str:
+        problems = self.cluster.read_problems(self._pick_machine([host]))
         return " ".join(problem["says"] for problem in problems.values())
 
-    def _choose(self, hosts: Sequence[str]) -> int:
+    def _pick_machine(self, hosts: Sequence[str]) -> int:
         return int(self.rng.choice(hosts).removeprefix("n"))
 
-    def _happens(self, event: str, odds: float = 0.5) -> bool:
+    def _draw_event(self, event: str, odds: float = 0.5) -> bool:
         if is_happening := self.rng.random() < odds:
             self.events.append(event)
         return is_happening

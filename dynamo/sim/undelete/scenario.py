@@ -25,7 +25,7 @@ VERSIONS = "versions"
 SIBLINGS = "siblings"
 BUCKETS = (VERSIONS, SIBLINGS)
 KEYS = ("plain", "encrypted", "deleted")
-PATIENCE_S = 120.0
+TIMEOUT_S = 120.0
 ENCRYPTION = (b"x-amz-server-side-encryption", b"AES256")
 
 Headers = Sequence[tuple[bytes, bytes]]
@@ -45,52 +45,52 @@ class UndeleteRun:
         for name in world.members:
             world.start(name)
         self._await_ring()
-        self._fill()
+        self._fill_buckets()
         victim = self.rng.choice(world.members)
-        if self._happens("a replica misses deletes"):
+        if self._draw_event("a replica misses deletes"):
             world.kill(victim)
         for bucket in BUCKETS:
-            self._ask("DELETE", f"/{bucket}/deleted")
+            self._request("DELETE", f"/{bucket}/deleted")
         reads_before = {bucket: self._read_all(bucket) for bucket in BUCKETS}
         for bucket in BUCKETS:
-            self._ask("DELETE", f"/v1/buckets/{bucket}")
-            self._ask("GET", f"/{bucket}/plain", expect=[404])
-        if is_reused := self._happens("name reused"):
-            self._ask("PUT", f"/v1/buckets/{SIBLINGS}")
-            self._ask("PUT", f"/{SIBLINGS}/deleted", b"in another bucket")
+            self._request("DELETE", f"/v1/buckets/{bucket}")
+            self._request("GET", f"/{bucket}/plain", expect=[404])
+        if is_reused := self._draw_event("name reused"):
+            self._request("PUT", f"/v1/buckets/{SIBLINGS}")
+            self._request("PUT", f"/{SIBLINGS}/deleted", b"in another bucket")
         self._change_members(victim)
         if is_reused:
-            self._ask("POST", f"/v1/deleted-buckets/{SIBLINGS}/undelete", expect=[409])
-            self._ask("DELETE", f"/v1/buckets/{SIBLINGS}?purge=true")
+            self._request("POST", f"/v1/deleted-buckets/{SIBLINGS}/undelete", expect=[409])
+            self._request("DELETE", f"/v1/buckets/{SIBLINGS}?purge=true")
         for bucket in BUCKETS:
-            self._ask("POST", f"/v1/deleted-buckets/{bucket}/undelete")
-            self._compare(bucket, reads_before[bucket])
+            self._request("POST", f"/v1/deleted-buckets/{bucket}/undelete")
+            self._check_reads(bucket, reads_before[bucket])
         self._await_ring()
         bucket = self.rng.choice(BUCKETS)
-        self._race(bucket, reads_before[bucket])
+        self._race_with_purge(bucket, reads_before[bucket])
 
-    def _fill(self) -> None:
-        self._ask("PUT", f"/v1/buckets/{VERSIONS}", b'{"conflicts": "latest"}')
-        self._ask("PUT", f"/v1/buckets/{VERSIONS}/settings", b'{"versioning": "on"}')
-        self._ask("PUT", f"/v1/buckets/{SIBLINGS}")
+    def _fill_buckets(self) -> None:
+        self._request("PUT", f"/v1/buckets/{VERSIONS}", b'{"conflicts": "latest"}')
+        self._request("PUT", f"/v1/buckets/{VERSIONS}/settings", b'{"versioning": "on"}')
+        self._request("PUT", f"/v1/buckets/{SIBLINGS}")
         for bucket in BUCKETS:
             code = b'{"code": "2+1", "after_s": 0, "force": true}'
-            self._ask("PUT", f"/v1/buckets/{bucket}/code", code)
+            self._request("PUT", f"/v1/buckets/{bucket}/code", code)
             for key in KEYS:
                 headers = [ENCRYPTION] if key == "encrypted" else []
-                self._ask("PUT", f"/{bucket}/{key}", self._large_body(), headers)
+                self._request("PUT", f"/{bucket}/{key}", self._large_body(), headers)
             path = f"/v1/buckets/{bucket}/objects/plain"
-            context = [(b"X-Dynamo-Context", self._ask("GET", path).context.encode())]
+            context = [(b"X-Dynamo-Context", self._request("GET", path).context.encode())]
             for body in (self._large_body(), b"small"):
-                self._ask("PUT", path, body, context if bucket == SIBLINGS else [])
-        self._ask("GET", f"/v1/buckets/{SIBLINGS}/objects/plain", expect=[300])
-        self._until(lambda: all(map(self._is_coded, BUCKETS)), "No files were erasure-coded")
+                self._request("PUT", path, body, context if bucket == SIBLINGS else [])
+        self._request("GET", f"/v1/buckets/{SIBLINGS}/objects/plain", expect=[300])
+        self._wait_until(lambda: all(map(self._is_coded, BUCKETS)), "No files were erasure-coded")
 
     def _large_body(self) -> bytes:
         return self.rng.randbytes(self.rng.randint(CHUNK_BYTES + 1, 3 * CHUNK_BYTES))
 
     def _is_coded(self, bucket: str) -> bool:
-        return bool(self._json(f"/v1/buckets/{bucket}/code")["coded_bytes"])
+        return bool(self._get_json(f"/v1/buckets/{bucket}/code")["coded_bytes"])
 
     def _change_members(self, victim: str) -> None:
         world = self.world
@@ -100,31 +100,31 @@ class UndeleteRun:
         world.admit("n4")
         world.start("n4")
         world.run_for(self.rng.uniform(0, 3))
-        if self._happens("node lost permanently"):
+        if self._draw_event("node lost permanently"):
             removal = msgspec.json.encode({"name": victim, "force": True})
-            self._until(
+            self._wait_until(
                 lambda: (
-                    self._ask("POST", "/v1/cluster/remove", removal, expect=[202, 409]).status
+                    self._request("POST", "/v1/cluster/remove", removal, expect=[202, 409]).status
                     == 202
                 ),
                 f"{victim} could not be removed",
             )
         else:
             world.start(victim)
-        if not self._happens("undelete during the ring change"):
+        if not self._draw_event("undelete during the ring change"):
             self._await_ring()
             world.run_for(self.rng.uniform(0, 5))
 
-    def _race(self, bucket: str, reads_before: dict[str, object]) -> None:
+    def _race_with_purge(self, bucket: str, reads_before: dict[str, object]) -> None:
         world = self.world
         rng = self.rng
         bucket_id = world.node(world.running()[0]).buckets.get(bucket).bucket_id
-        self._ask("DELETE", f"/v1/buckets/{bucket}")
+        self._request("DELETE", f"/v1/buckets/{bucket}")
         pending_responses = {}
         for action in rng.sample(["undelete", "purge"], 2):
             pending_responses[action] = self._send("POST", f"/v1/deleted-buckets/{bucket}/{action}")
             world.run_for(rng.expovariate(100))
-        if self._happens("crash during the race"):
+        if self._draw_event("crash during the race"):
             world.cut_power(victim := rng.choice(world.running()))
             world.start(victim)
         acked_actions = {
@@ -134,9 +134,9 @@ class UndeleteRun:
         }
         self._await_ring()
         # This purge settles the outcome if both requests have failed.
-        self._ask("POST", f"/v1/deleted-buckets/{bucket}/purge", expect=[204, 404])
+        self._request("POST", f"/v1/deleted-buckets/{bucket}/purge", expect=[204, 404])
         world.run_for(3)
-        exists = self._ask("GET", f"/v1/buckets/{bucket}", expect=[200, 404]).status == 200
+        exists = self._request("GET", f"/v1/buckets/{bucket}", expect=[200, 404]).status == 200
         winner = "undelete" if exists else "purge"
         self.events.append(f"{winner} won")
         if acked_actions - {winner}:
@@ -144,10 +144,10 @@ class UndeleteRun:
                 f"The {winner} took effect, but {sorted(acked_actions)} were acknowledged."
             )
         if exists:
-            self._compare(bucket, reads_before)
+            self._check_reads(bucket, reads_before)
             return
         stores = [world.node(name).records for name in world.running()]
-        self._until(
+        self._wait_until(
             lambda: not any(store.bucket_sizes().get(bucket_id, (0, 0))[0] for store in stores),
             "The purged bucket was not freed",
         )
@@ -159,12 +159,12 @@ class UndeleteRun:
         paths = [f"{base}/settings", *(f"{base}/objects/{key}" for key in KEYS)]
         paths += [
             f"/{bucket}/{element.findtext('Key')}?versionId={element.findtext('VersionId')}"
-            for element in read_tree(self._ask("GET", f"/{bucket}?versions").body)
+            for element in read_tree(self._request("GET", f"/{bucket}?versions").body)
             if element.tag == "Version"
         ]
         while paths:
             path = paths.pop()
-            response = self._ask("GET", path, expect=[200, 300, 404])
+            response = self._request("GET", path, expect=[200, 300, 404])
             if response.status == 300:
                 siblings = msgspec.json.decode(response.body)["versions"]
                 paths += [f"{path}?version={sibling['id']}" for sibling in siblings]
@@ -172,7 +172,7 @@ class UndeleteRun:
                 responses[path] = response.status, response.body, response.header(b"etag")
         return responses
 
-    def _compare(self, bucket: str, reads_before: dict[str, object]) -> None:
+    def _check_reads(self, bucket: str, reads_before: dict[str, object]) -> None:
         reads_after = self._read_all(bucket)
         if paths := [
             path
@@ -181,7 +181,7 @@ class UndeleteRun:
         ]:
             raise ScenarioFailure(f"These reads have changed: {', '.join(paths)}")
 
-    def _happens(self, event: str) -> bool:
+    def _draw_event(self, event: str) -> bool:
         if self.rng.random() < 0.5:
             self.events.append(event)
         return event in self.events
@@ -193,14 +193,14 @@ class UndeleteRun:
             view = self.world.node(name).view
             return view.joined and view.second_ring is None and sorted(view.ring.hosts) == names
 
-        self._until(lambda: all(map(is_settled, names)), "The ring did not settle")
+        self._wait_until(lambda: all(map(is_settled, names)), "The ring did not settle")
 
-    def _until(self, is_done: Callable[[], bool], failure_message: str) -> None:
-        if not self.world.run_until(is_done, 1.0, PATIENCE_S):
-            raise ScenarioFailure(f"{failure_message} within {PATIENCE_S:g} s.")
+    def _wait_until(self, is_done: Callable[[], bool], failure_message: str) -> None:
+        if not self.world.run_until(is_done, 1.0, TIMEOUT_S):
+            raise ScenarioFailure(f"{failure_message} within {TIMEOUT_S:g} s.")
 
-    def _json(self, path: str) -> Any:
-        return msgspec.json.decode(self._ask("GET", path).body)
+    def _get_json(self, path: str) -> Any:
+        return msgspec.json.decode(self._request("GET", path).body)
 
     def _send(
         self, method: str, path: str, body: bytes = b"", headers: Headers = ()
@@ -210,9 +210,9 @@ class UndeleteRun:
         fields = [(b"Content-Type", b"application/json"), *headers]
         request = request_bytes(method.encode(), path.encode(), fields, body)
         address = self.world.address(self.rng.choice(self.world.running()), port)
-        return self._client.ask(address, request, seconds=15, ending="close")
+        return self._client.send(address, request, timeout_s=15, ending="close")
 
-    def _ask(
+    def _request(
         self,
         method: str,
         path: str,
@@ -223,7 +223,7 @@ class UndeleteRun:
         """Repeat a request while the cluster is unavailable, and check its status."""
         if method != "GET" and path.startswith("/v1/"):
             headers = [*headers, (b"Idempotency-Key", b"%d" % self.rng.getrandbits(64))]
-        deadline = self.world.schedule.now + PATIENCE_S
+        deadline = self.world.schedule.now + TIMEOUT_S
         while True:
             response = self.world.schedule.wait(self._send(method, path, body, headers))
             if response.status in expect and not response.failed:

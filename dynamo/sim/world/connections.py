@@ -77,7 +77,7 @@ class Connector:
         machine: Machine = reactor.machine
         if self._host not in machine.network.machines:
             # No machine has this address, so the packets vanish and the attempt times out.
-            return _Nowhere(self)
+            return _BlackHoleTransport(self)
         local_address = IPv4Address("TCP", machine.ip, machine.ephemeral_port())
         endpoint = TcpEndpoint(reactor, local_address, self.getDestination())
         endpoint.connector = self
@@ -87,7 +87,7 @@ class Connector:
 
 
 @attrs.define(eq=False)
-class _Nowhere:
+class _BlackHoleTransport:
     """The transport for connecting to a nonexistent address, which always times out."""
 
     _connector: Connector | None
@@ -98,7 +98,7 @@ class _Nowhere:
             connector.connectionFailed(Failure(error))
 
 
-AGAIN_S = tuple(backoff(retries, 1.0) for retries in range(6))
+SYN_RETRY_DELAYS_S = tuple(backoff(retries, 1.0) for retries in range(6))
 """SYN retransmission delays (RFC 6298), for Linux's default `tcp_syn_retries` of 6."""
 
 
@@ -109,88 +109,92 @@ class _Handshake:
         self, network: Network, client: TcpEndpoint, server_machine: Machine, port: int
     ) -> None:
         self._network = network
-        self._near = client
-        self._there = server_machine
+        self._client = client
+        self._server_machine = server_machine
         self._port = port
-        self._again = iter(AGAIN_S)
+        self._retry_delays = iter(SYN_RETRY_DELAYS_S)
 
     def send_syn(self) -> None:
         """Send the SYN, unless the client has given up or is dead."""
-        if self._near.connector is None or self._near.reactor.dead:
+        if self._client.connector is None or self._client.reactor.dead:
             return
-        path = self._network.path(self._near.machine.ip, self._there.ip)
-        self._network.later(self._network.delay(path), self._arrive)
+        path = self._network.path(self._client.machine.ip, self._server_machine.ip)
+        self._network.call_later(self._network.delay(path), self._receive_syn)
 
-    def _passes(self, source: Machine, destination: Machine) -> bool:
+    def _is_reachable(self, source: Machine, destination: Machine) -> bool:
         path = self._network.path(source.ip, destination.ip)
         return not path.cut and not path.stalled
 
-    def _arrive(self) -> None:
-        client = self._near
-        server_machine = self._there
-        if self._waits(client.machine, server_machine, self._arrive):
+    def _receive_syn(self) -> None:
+        client = self._client
+        server_machine = self._server_machine
+        if self._buffer_if_holding(client.machine, server_machine, self._receive_syn):
             return
         firewall = self._network.path(client.machine.ip, server_machine.ip).firewall
         if (
-            not self._passes(client.machine, server_machine)
+            not self._is_reachable(client.machine, server_machine)
             or not server_machine.up
             or firewall == "drop"
         ):
-            self._later(self.send_syn)
+            self._retransmit(self.send_syn)
             return
         return_path = self._network.path(server_machine.ip, client.machine.ip)
         port = server_machine.tcp.get(self._port)
         if port is None or firewall:
-            self._network.later(self._network.delay(return_path), self._refused)
+            self._network.call_later(self._network.delay(return_path), self._receive_reset)
             return
         if port.is_full:
-            self._later(self.send_syn)
+            self._retransmit(self.send_syn)
             return
         server = TcpEndpoint(port.reactor, client.getPeer(), client.getHost())
-        client.join(server)
-        server.join(client)
-        port.welcome(server)
-        self._network.later(self._network.delay(return_path), self._accepted)
+        client.attach_peer(server)
+        server.attach_peer(client)
+        port.enqueue(server)
+        self._network.call_later(self._network.delay(return_path), self._receive_syn_ack)
 
-    def _waits(self, source: Machine, destination: Machine, deliver: Callable[[], None]) -> bool:
+    def _buffer_if_holding(
+        self, source: Machine, destination: Machine, deliver: Callable[[], None]
+    ) -> bool:
         """If the link is buffering packets, queue `deliver` on it and return True."""
         path = self._network.path(source.ip, destination.ip)
         if path.holding and not path.cut:
-            self._network.hold(path, deliver)
+            self._network.buffer_packet(path, deliver)
             return True
         return False
 
-    def _refused(self) -> None:
-        if self._waits(self._there, self._near.machine, self._refused):
+    def _receive_reset(self) -> None:
+        if self._buffer_if_holding(self._server_machine, self._client.machine, self._receive_reset):
             return
-        if self._passes(self._there, self._near.machine):
+        if self._is_reachable(self._server_machine, self._client.machine):
             error = ConnectionRefusedError("Connection refused")
-            self._near.reactor.soon(self._near.failIfNotConnected, error)
+            self._client.reactor.call_soon(self._client.failIfNotConnected, error)
         else:
-            self._later(self.send_syn)
+            self._retransmit(self.send_syn)
 
-    def _accepted(self) -> None:
-        if self._waits(self._there, self._near.machine, self._accepted):
+    def _receive_syn_ack(self) -> None:
+        if self._buffer_if_holding(
+            self._server_machine, self._client.machine, self._receive_syn_ack
+        ):
             return
-        if self._passes(self._there, self._near.machine):
-            self._near.reactor.soon(self._made)
-        elif not self._later(self._accepted):
+        if self._is_reachable(self._server_machine, self._client.machine):
+            self._client.reactor.call_soon(self._finish_connecting)
+        elif not self._retransmit(self._receive_syn_ack):
             # The SYN-ACK retries are exhausted, so the server drops the connection.
-            self._near.far.lost(ConnectionLost())
+            self._client.peer.fail_connection(ConnectionLost())
 
-    def _later(self, send_packet: Callable[[], None]) -> bool:
+    def _retransmit(self, send_packet: Callable[[], None]) -> bool:
         """Schedule `send_packet` as a retransmission. Return False if the retries are exhausted."""
-        delay_s = next(self._again, None)
+        delay_s = next(self._retry_delays, None)
         if delay_s is not None:
-            self._network.later(delay_s, send_packet)
+            self._network.call_later(delay_s, send_packet)
         return delay_s is not None
 
-    def _made(self) -> None:
-        client = self._near
+    def _finish_connecting(self) -> None:
+        client = self._client
         # Without a connector, the client has given up meanwhile.
         protocol = client.connector and client.connector.buildProtocol(client.getPeer())
         if protocol is None:
-            client.out.send(RESET)
+            client.outbound.send_flag(RESET)
         else:
             client.open(protocol)
 
@@ -205,7 +209,7 @@ class StreamPort:
         self._port = port
         self._factory = factory
         self._backlog = backlog
-        self._waiting = 0
+        self._queued_count = 0
 
     def startListening(self) -> None:
         self._factory.doStart()
@@ -223,23 +227,23 @@ class StreamPort:
     @property
     def is_full(self) -> bool:
         """True if the accept queue is full."""
-        return self._waiting >= self._backlog
+        return self._queued_count >= self._backlog
 
-    def welcome(self, endpoint: TcpEndpoint) -> None:
+    def enqueue(self, endpoint: TcpEndpoint) -> None:
         """Add a connection to the accept queue, and wake the process."""
-        self._waiting += 1
-        endpoint.accepted = endpoint.is_server = True
-        self._machine.ends[endpoint] = None
-        self.reactor.soon(self._accept, endpoint)
+        self._queued_count += 1
+        endpoint.is_in_backlog = endpoint.is_server = True
+        self._machine.endpoints[endpoint] = None
+        self.reactor.call_soon(self._accept, endpoint)
 
     def _accept(self, endpoint: TcpEndpoint) -> None:
         """Hand a queued connection to the protocol factory, or reset it if rejected."""
-        self._waiting -= 1
+        self._queued_count -= 1
         protocol = None
         if self._machine.tcp.get(self._port) is self:
             protocol = self._factory.buildProtocol(endpoint.getPeer())
         if protocol is None:
-            endpoint.vanish()
-            endpoint.out.send(RESET)
+            endpoint.discard()
+            endpoint.outbound.send_flag(RESET)
         else:
             endpoint.open(protocol)

@@ -18,11 +18,17 @@ from twisted.internet.defer import Deferred, succeed
 
 from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.health import DiskHealth
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.worker_threads import Executor
 from dynamo.sim.world.disk_chunks import ChunkFiles, SimChunks
-from dynamo.sim.world.disk_timing import DiskLatency, Process, Scheduler, SimPreloader, SimWriter
+from dynamo.sim.world.disk_timing import (
+    DiskLatency,
+    DiskProcess,
+    Scheduler,
+    SimPreloader,
+    SimWriter,
+)
 from dynamo.sim.world.memory_engine import SimEngine
-from dynamo.sim.world.memory_tables import Changes, DriveReader, Store, StoreView, Table
+from dynamo.sim.world.memory_tables import Changes, DriveReader, MemoryStore, MemoryTable, StoreView
 
 LATENCY_S = (0.0002, 0.002)
 """The normal range of I/O latency, in seconds."""
@@ -34,30 +40,30 @@ RECORD_TABLES = ("records", "held")
 class DriveSnapshot:
     """A copy of a whole data directory. It can be restored more than once."""
 
-    tables: Mapping[str, Table]
+    tables: Mapping[str, MemoryTable]
     chunks: Mapping[bytes, bytes]
 
-    number: int
+    commit_number: int
     """The sequence number of the last commit in the snapshot."""
 
 
 class SimDisk:
     """An opened drive, as the `Disk` of a node."""
 
-    def __init__(self, process: Process, engine: SimEngine, chunks: SimChunks) -> None:
+    def __init__(self, process: DiskProcess, engine: SimEngine, chunks: SimChunks) -> None:
         self.process = process
         self.engine = engine
         self.chunks = chunks
         self.writer = SimWriter(process, engine)
-        self.run: Run = self.writer.run
+        self.run: Executor = self.writer.run
         self.preloader = SimPreloader(process)
         self.health = DiskHealth(lambda: 0.0)
-        self._ended = False
+        self._is_stopped = False
 
     @property
     def closed(self) -> bool:
         """Return True if the node has stopped using the drive, or is dead."""
-        return self.process.dead or (self.engine.closed and self._ended)
+        return self.process.dead or (self.engine.closed and self._is_stopped)
 
     def check(self) -> Deferred[None]:
         """Do nothing: simulated faults surface when the disk is used."""
@@ -70,7 +76,7 @@ class SimDisk:
         writer_stopped = self.writer.stop()
 
         def mark_stopped(_: None) -> None:
-            self._ended = True
+            self._is_stopped = True
 
         return self.chunks.stop().addCallback(lambda _: writer_stopped).addCallback(mark_stopped)
 
@@ -88,13 +94,13 @@ class SimulatedDrive:
         *,
         latency_s: tuple[float, float] = LATENCY_S,
         bytes_max: int | None = None,
-        is_read: bool = False,
+        has_cold_cache: bool = False,
     ) -> None:
         self._rng = rng
-        self._pace = DiskLatency(scheduler, rng, latency_s, is_read)
-        self._store = Store()
-        self._shelves = ChunkFiles(scheduler.seconds)
-        self._checker = DriveReader()
+        self._latency = DiskLatency(scheduler, rng, latency_s, has_cold_cache)
+        self._store = MemoryStore()
+        self._chunk_files = ChunkFiles(scheduler.seconds)
+        self._oracle_reader = DriveReader()
         self._disk: SimDisk | None = None
         self.full = False
         """If True, every operation that needs space fails with `StorageFull`."""
@@ -112,7 +118,7 @@ class SimulatedDrive:
         - "refused": operations rejected by a full disk
         - "chunk_flipped", "record_flipped", "wiped" and "rolled_back": injected faults
         """
-        self.limbo: list[Any] = []
+        self.dead_references: list[Any] = []
         """Keeps the Deferreds of dead processes alive, because garbage collection would run the
         `finally` blocks of their coroutines."""
 
@@ -120,21 +126,21 @@ class SimulatedDrive:
         """Open the drive for a new process. Raises `StorageFault` if it is still in use."""
         if self.is_open:
             raise StorageFault("The data directory is in use by another process.")
-        process = Process(self._pace, self.limbo)
+        process = DiskProcess(self._latency, self.dead_references)
         self._disk = self._make_disk(
-            process, SimEngine(self._store, self.room, lambda: self.has_reserve)
+            process, SimEngine(self._store, self.free_space, lambda: self.has_reserve)
         )
         return self._disk
 
-    def _make_disk(self, process: Process, engine: SimEngine) -> SimDisk:
-        return SimDisk(process, engine, SimChunks(self._shelves, process, self.room))
+    def _make_disk(self, process: DiskProcess, engine: SimEngine) -> SimDisk:
+        return SimDisk(process, engine, SimChunks(self._chunk_files, process, self.free_space))
 
     @property
     def is_open(self) -> bool:
         """Return True until the node that opened the drive has stopped completely or died."""
         return self._disk is not None and not self._disk.closed
 
-    def room(self, uses_reserve: bool = False) -> int | None:
+    def free_space(self, uses_reserve: bool = False) -> int | None:
         """Return the free bytes: None if unlimited, and -1 if `full` is set.
 
         The reserve for erasure coding adds a quarter of `bytes_max`.
@@ -145,39 +151,39 @@ class SimulatedDrive:
         if self.bytes_max is None:
             return None
         size = self.bytes_max + (self.bytes_max // 4 if uses_reserve else 0)
-        return max(0, size - self._store.bytes_used() - self._shelves.bytes_used)
+        return max(0, size - self._store.bytes_used() - self._chunk_files.bytes_used)
 
     def crash(self) -> None:
         """Cut the power: a random subset of unsynced changes survives, and no Deferred fires."""
         self.counts["crash"] += 1
         self._end_commit(lambda: self._rng.random() < 0.5)
-        self._shelves.crash(self._rng, self.counts)
-        self._bury()
+        self._chunk_files.crash(self._rng, self.counts)
+        self._end_process()
 
     def kill(self) -> None:
         """Kill the process: all written data survives, synced or not, and no Deferred fires."""
         self.counts["kill"] += 1
         self._end_commit(lambda: True)
-        self.counts["torn"] += sum(data is None for data in self._shelves.temps.values())
-        self._bury()
+        self.counts["torn"] += sum(data is None for data in self._chunk_files.temp_files.values())
+        self._end_process()
 
     @property
-    def slow(self) -> float:
+    def slowdown(self) -> float:
         """The latency multiplier for new operations."""
-        return self._pace.slow
+        return self._latency.slowdown
 
-    @slow.setter
-    def slow(self, factor: float) -> None:
-        self._pace.slow = factor
+    @slowdown.setter
+    def slowdown(self, factor: float) -> None:
+        self._latency.slowdown = factor
 
     @property
     def stalled(self) -> bool:
         """True while the disk hangs. Afterwards, overdue operations complete in order."""
-        return self._pace.stalled
+        return self._latency.stalled
 
     @stalled.setter
     def stalled(self, stalled: bool) -> None:
-        self._pace.stalled = stalled
+        self._latency.stalled = stalled
         if not stalled and self._disk is not None:
             self._disk.process.resume()
 
@@ -189,19 +195,21 @@ class SimulatedDrive:
         Return a description of the bit, or None if no chunk is eligible.
         """
         digests = sorted(
-            digest for digest, data in self._shelves.live.items() if data and is_eligible(digest)
+            digest
+            for digest, data in self._chunk_files.live.items()
+            if data and is_eligible(digest)
         )
         if not digests:
             return None
         digest = rng.choice(digests)
-        bit, data = _flip(rng, self._shelves.live[digest])
-        self._shelves.rot(digest, data)
+        bit, data = _flip_bit(rng, self._chunk_files.live[digest])
+        self._chunk_files.corrupt(digest, data)
         self.counts["chunk_flipped"] += 1
         return f"bit {bit} of chunk {digest.hex()}"
 
     def misread_chunks(self, digests: Iterable[bytes] = ()) -> None:
         """Return wrong bits for exactly these chunks from now on. Their files stay intact."""
-        self._shelves.misread = set(digests)
+        self._chunk_files.misread = set(digests)
 
     def flip_record(
         self,
@@ -226,19 +234,21 @@ class SimulatedDrive:
         if not candidates:
             return None
         name, key = rng.choice(candidates)
-        bit, tables[name].values[key] = _flip(rng, tables[name].values[key])
+        bit, tables[name].values[key] = _flip_bit(rng, tables[name].values[key])
         self.counts["record_flipped"] += 1
         return f"bit {bit} of the value at {key.hex()} in {name}"
 
     def wipe(self) -> None:
         """Delete the data directory. The drive must be closed."""
-        self._restore(DriveSnapshot(Store().tables, {}, 0))
+        self._restore(DriveSnapshot(MemoryStore().tables, {}, 0))
         self.counts["wiped"] += 1
 
     def snapshot(self) -> DriveSnapshot:
         """Copy the data directory, including unsynced changes. The drive must be closed."""
         self._check_closed()
-        return DriveSnapshot(self._store.copy(), dict(self._shelves.live), self._store.number)
+        return DriveSnapshot(
+            self._store.copy(), dict(self._chunk_files.live), self._store.commit_number
+        )
 
     def roll_back(self, snapshot: DriveSnapshot) -> None:
         """Durably restore the data directory from a snapshot. The drive must be closed."""
@@ -248,16 +258,16 @@ class SimulatedDrive:
     def _restore(self, snapshot: DriveSnapshot) -> None:
         self._check_closed()
         self._store.tables = {name: table.copy() for name, table in snapshot.tables.items()}
-        self._store.number = snapshot.number
-        self._shelves.replace(snapshot.chunks)
-        self._shelves.clear_temps()
+        self._store.commit_number = snapshot.commit_number
+        self._chunk_files.replace(snapshot.chunks)
+        self._chunk_files.clear_temps()
 
     # Accessors for the oracle. They have no side effects, and consume no time or randomness.
 
-    def placed(self, digest: bytes) -> float | None:
+    def stored_at(self, digest: bytes) -> float | None:
         """Return when a chunk was stored, or None if it is not here."""
-        files = self._shelves
-        return files.placed.get(digest) if digest in files.live else None
+        files = self._chunk_files
+        return files.stored_at.get(digest) if digest in files.live else None
 
     def watch(self, on_commit: Callable[[Changes], None]) -> None:
         """Call `on_commit` with the changes of each durable commit, even during a crash."""
@@ -266,25 +276,25 @@ class SimulatedDrive:
     @property
     def chunks_durable(self) -> Mapping[bytes, bytes]:
         """The content of all synced chunks, by digest."""
-        return MappingProxyType(self._shelves.durable)
+        return MappingProxyType(self._chunk_files.durable)
 
     @property
     def chunks_flipped(self) -> Set[bytes]:
         """Digests of the chunks corrupted since their last write, even if deleted afterwards."""
-        return self._shelves.flipped
+        return self._chunk_files.flipped
 
     @property
     def chunks_quarantined(self) -> Set[bytes]:
-        return self._shelves.quarantined
+        return self._chunk_files.quarantined
 
     @property
     def chunks_written(self) -> Mapping[bytes, bytes]:
         """The chunk files that exist now, including those whose names are not synced."""
-        return MappingProxyType(self._shelves.live)
+        return MappingProxyType(self._chunk_files.live)
 
     def view(self) -> StoreView:
         """Return a snapshot of the durable tables."""
-        return self._store.view(self._checker)
+        return self._store.view(self._oracle_reader)
 
     def _end_commit(self, survives: Callable[[], bool]) -> None:
         """Decide whether the commit in flight survives the death of its process.
@@ -292,21 +302,21 @@ class SimulatedDrive:
         It is lost during its first half, the data sync. During the second half, the meta page
         write, it survives a kill, and survives a power cut with a probability of 50%.
         """
-        if self._disk is None or self._disk.closed or self._disk.engine.owed is None:
+        if self._disk is None or self._disk.closed or self._disk.engine.pending_commit is None:
             return
         engine = self._disk.engine
-        if self._disk.writer.synced() >= 0.5 and survives():
+        if self._disk.writer.sync_progress() >= 0.5 and survives():
             self.counts["commit_kept"] += 1
-            engine.settle()
+            engine.publish_commit()
         else:
             self.counts["commit_lost"] += 1
-            engine.owed = None
+            engine.pending_commit = None
 
-    def _bury(self) -> None:
+    def _end_process(self) -> None:
         if self._disk is not None and not self._disk.closed:
             self._disk.engine.close()
             self._disk.process.dead = True
-            self.limbo.append(self._disk)
+            self.dead_references.append(self._disk)
         self._disk = None
 
     def _check_closed(self) -> None:
@@ -314,7 +324,7 @@ class SimulatedDrive:
             raise RuntimeError("A node still uses this drive. Stop or kill the node first.")
 
 
-def _flip(rng: random.Random, data: bytes) -> tuple[int, bytes]:
+def _flip_bit(rng: random.Random, data: bytes) -> tuple[int, bytes]:
     """Flip a random bit. Return its number and the changed data."""
     bit = rng.randrange(8 * len(data))
     flipped = bytearray(data)

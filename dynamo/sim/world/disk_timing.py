@@ -19,7 +19,7 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import NotReady
 from dynamo.kernel.storage.disk.preloader import Preloader
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from dynamo.sim.world.memory_engine import SimEngine
 
 WAKE_S = 0.0001
@@ -48,63 +48,63 @@ class DiskLatency:
     latency_s: tuple[float, float]
     """The normal range of I/O latency, in seconds."""
 
-    is_read: bool = False
+    has_cold_cache: bool = False
     """True to simulate page cache misses, as in a store that is larger than memory."""
 
-    slow: float = 1.0
+    slowdown: float = 1.0
     """A multiplier for all delays."""
 
     stalled: bool = False
     """True while the disk hangs."""
 
-    def draw(self) -> float:
+    def draw_io_delay(self) -> float:
         """Return a random I/O latency, in seconds."""
         low, high = self.latency_s
         latency = low + (high - low) * self.rng.random()
         return latency * SLOW_FACTOR if self.rng.random() < SLOW_ODDS else latency
 
-    def wake(self) -> float:
+    def draw_wake_delay(self) -> float:
         """Return a random wake-up latency, in seconds."""
         return WAKE_S * self.rng.random()
 
 
-class Process:
+class DiskProcess:
     """The simulated threads of one node process, until it ends or dies."""
 
     def __init__(self, latency: DiskLatency, dead_references: list[Any]) -> None:
-        self.pace = latency
+        self.latency = latency
         self.dead = False
-        self._limbo = dead_references
-        self._parked: list[Callable[[], None]] = []
+        self._dead_references = dead_references
+        self._stalled_steps: list[Callable[[], None]] = []
 
-    def later(self, delay: float, step: Callable[[], None]) -> None:
+    def call_later(self, delay: float, step: Callable[[], None]) -> None:
         """Run a step after `delay` seconds, or later if the disk is slow."""
-        self.pace.scheduler.callLater(delay * self.pace.slow, self._take, step)
+        self.latency.scheduler.callLater(delay * self.latency.slowdown, self._run_step, step)
 
     def read_memory(self, step: Callable[[], object]) -> None:
         """Schedule a cached read, which takes the minimum latency even on a stalled disk."""
-        delay = self.pace.latency_s[0] * self.pace.slow
-        self.pace.scheduler.callLater(
-            delay, lambda: self._limbo.append(step) if self.dead else step()
+        delay = self.latency.latency_s[0] * self.latency.slowdown
+        self.latency.scheduler.callLater(
+            delay, lambda: self._dead_references.append(step) if self.dead else step()
         )
 
     def resume(self) -> None:
         """Run the steps that fell due while the disk was stalled, in their order."""
-        steps, self._parked = self._parked, []
+        steps, self._stalled_steps = self._stalled_steps, []
         for step in steps:
-            self.pace.scheduler.callLater(0, self._take, step)
+            self.latency.scheduler.callLater(0, self._run_step, step)
 
-    def never(self) -> Deferred[Any]:
+    def never_fire(self) -> Deferred[Any]:
         """Return a Deferred that never fires, for a caller in a dead process."""
         deferred: Deferred[Any] = Deferred()
-        self._limbo.append(deferred)
+        self._dead_references.append(deferred)
         return deferred
 
-    def _take(self, step: Callable[[], None]) -> None:
+    def _run_step(self, step: Callable[[], None]) -> None:
         if self.dead:
-            self._limbo.append(step)
-        elif self.pace.stalled:
-            self._parked.append(step)
+            self._dead_references.append(step)
+        elif self.latency.stalled:
+            self._stalled_steps.append(step)
         else:
             step()
 
@@ -112,24 +112,24 @@ class Process:
 class SimPreloader(Preloader):
     """Simulated reader threads, used while the disk is slow. All their reads hit the cache."""
 
-    def __init__(self, process: Process) -> None:
+    def __init__(self, process: DiskProcess) -> None:
         # The host's real page faults must not affect a run.
-        super().__init__(self._read, seconds=lambda: 0.0, pages=lambda: 0)
+        super().__init__(self._read, seconds=lambda: 0.0, count_faults=lambda: 0)
         self._process = process
 
     @property
     def is_needed(self) -> bool:
-        return self._process.pace.slow > 1 or self._process.pace.stalled
+        return self._process.latency.slowdown > 1 or self._process.latency.stalled
 
     @property
-    def is_disk_read(self) -> bool:
-        return self._process.pace.is_read
+    def has_recent_miss(self) -> bool:
+        return self._process.latency.has_cold_cache
 
     def _read(self, call: Callable[[], T], /) -> Deferred[T]:
         if self._process.dead:
-            return self._process.never()
+            return self._process.never_fire()
         deferred: Deferred[T] = Deferred()
-        self._process.read_memory(lambda: run_here(call).chainDeferred(deferred))
+        self._process.read_memory(lambda: run_inline(call).chainDeferred(deferred))
         return deferred
 
 
@@ -140,17 +140,17 @@ class SimWriter:
     wake-up, when the following call may already be running.
     """
 
-    def __init__(self, process: Process, engine: SimEngine) -> None:
+    def __init__(self, process: DiskProcess, engine: SimEngine) -> None:
         self._process = process
-        self._pace = process.pace
+        self._latency = process.latency
         self._engine = engine
         self._calls: deque[tuple[Deferred[Any], Callable[[], Any]]] = deque()
-        self._ended: deque[tuple[Deferred[Any], Any]] = deque()
+        self._results: deque[tuple[Deferred[Any], Any]] = deque()
         self._working = False
         self._waking = False
         self._stopped: Deferred[None] | None = None
-        self._sync_began = 0.0
-        self._sync_ends = 0.0
+        self._sync_started_at = 0.0
+        self._sync_ends_at = 0.0
 
     def run(self, call: Callable[[], T], /) -> Deferred[T]:
         """Queue a call. After `stop` the Deferred fails with `NotReady`.
@@ -158,14 +158,14 @@ class SimWriter:
         If the process is dead, the Deferred never fires.
         """
         if self._process.dead:
-            return self._process.never()
+            return self._process.never_fire()
         if self._stopped is not None:
             return fail(NotReady("The writer thread has stopped."))
         deferred: Deferred[T] = Deferred()
         self._calls.append((deferred, call))
         if not self._working:
             self._working = True
-            self._process.later(self._pace.wake(), self._work)
+            self._process.call_later(self._latency.draw_wake_delay(), self._run_calls)
         return deferred
 
     def stop(self) -> Deferred[None]:
@@ -177,46 +177,46 @@ class SimWriter:
         self._stopped.addCallback(waiter.callback)
         return waiter
 
-    def synced(self) -> float:
+    def sync_progress(self) -> float:
         """Return how much of the current sync is done, from 0 to 1."""
-        duration_s = self._sync_ends - self._sync_began
-        elapsed_s = self._pace.scheduler.seconds() - self._sync_began
+        duration_s = self._sync_ends_at - self._sync_started_at
+        elapsed_s = self._latency.scheduler.seconds() - self._sync_started_at
         return 1.0 if elapsed_s >= duration_s else elapsed_s / duration_s
 
-    def _work(self) -> None:
+    def _run_calls(self) -> None:
         """Run calls until one of them needs a sync."""
         while self._calls:
             deferred, call = self._calls.popleft()
-            self._engine.hold()
+            self._engine.hold_commit()
             result: Any
             try:
                 result = call()
             except BaseException:
                 result = Failure()
-            if self._engine.owed is not None:
-                latency = self._pace.draw()
-                self._sync_began = self._pace.scheduler.seconds()
-                self._sync_ends = self._sync_began + latency * self._pace.slow
-                self._process.later(latency, partial(self._sync, deferred, result))
+            if self._engine.pending_commit is not None:
+                latency = self._latency.draw_io_delay()
+                self._sync_started_at = self._latency.scheduler.seconds()
+                self._sync_ends_at = self._sync_started_at + latency * self._latency.slowdown
+                self._process.call_later(latency, partial(self._finish_sync, deferred, result))
                 return
-            self._end(deferred, result)
+            self._finish_call(deferred, result)
         self._working = False
 
-    def _sync(self, deferred: Deferred[Any], result: Any) -> None:
-        self._end(deferred, result)
-        self._work()
+    def _finish_sync(self, deferred: Deferred[Any], result: Any) -> None:
+        self._finish_call(deferred, result)
+        self._run_calls()
 
-    def _end(self, deferred: Deferred[Any], result: Any) -> None:
-        self._ended.append((deferred, result))
+    def _finish_call(self, deferred: Deferred[Any], result: Any) -> None:
+        self._results.append((deferred, result))
         if not self._waking:
             self._waking = True
-            self._process.later(self._pace.wake(), self._deliver)
-        self._engine.settle()
+            self._process.call_later(self._latency.draw_wake_delay(), self._deliver_results)
+        self._engine.publish_commit()
 
-    def _deliver(self) -> None:
+    def _deliver_results(self) -> None:
         self._waking = False
-        while self._ended and not self._process.dead:
-            deferred, result = self._ended.popleft()
+        while self._results and not self._process.dead:
+            deferred, result = self._results.popleft()
             deferred.callback(result)  # A `Failure` goes to the errbacks.
         self._check_stopped()
 

@@ -8,19 +8,19 @@ from typing import Any
 from dynamo.errors import StorageFault, StorageFull
 from dynamo.kernel.storage.disk.changed_rows import ChangedRows
 from dynamo.kernel.storage.disk.engine import Job, PageRun, TouchedPages
-from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing
+from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing_job
 from dynamo.sim.world.memory_tables import (
     DriveReader,
+    MemoryStore,
+    MemoryTable,
     MemoryTransaction,
     Rows,
-    Store,
     StoreView,
-    Table,
 )
 
 
 class SimEngine(DriveReader):
-    """An `Engine` on an in-memory `Store`.
+    """An `Engine` on an in-memory `MemoryStore`.
 
     `free_space()` returns the free bytes, or None if unlimited. A negative value means a full disk:
     only jobs that free space run, and they may change rows only if `has_reserve()` is true.
@@ -29,17 +29,17 @@ class SimEngine(DriveReader):
 
     def __init__(
         self,
-        store: Store,
+        store: MemoryStore,
         free_space: Callable[[], int | None],
         has_reserve: Callable[[], bool] = lambda: True,
     ) -> None:
         self._store = store
         self._has_reserve = has_reserve
-        self._room = free_space
-        self._holding = False
+        self._free_space = free_space
+        self._is_holding = False
         self._changes: ChangedRows | None = None
         self._loaded: set[tuple[str, bytes]] = set()
-        self.owed: dict[str, Rows] | None = None
+        self.pending_commit: dict[str, Rows] | None = None
         """The changes of the prepared commit, or None."""
 
     def view(self) -> StoreView:
@@ -62,10 +62,10 @@ class SimEngine(DriveReader):
     def commit(self, jobs: Sequence[Job]) -> list[Any]:
         if self.closed:
             raise StorageFault("The store is closed.")
-        return commit_jobs(jobs, self._attempt)
+        return commit_jobs(jobs, self._attempt_commit)
 
-    def number(self) -> int:
-        return self._store.number
+    def commit_number(self) -> int:
+        return self._store.commit_number
 
     def bytes_used(self) -> int:
         return self._store.bytes_used()
@@ -73,15 +73,15 @@ class SimEngine(DriveReader):
     def close(self) -> None:
         self.closed = True
 
-    def hold(self) -> None:
-        """Defer the publication of the next commit until `settle`."""
-        self._holding = True
+    def hold_commit(self) -> None:
+        """Defer the publication of the next commit until `publish_commit`."""
+        self._is_holding = True
 
-    def settle(self) -> None:
+    def publish_commit(self) -> None:
         """Publish the prepared commit, if there is one."""
-        self._holding = False
-        if self.owed is not None:
-            changes, self.owed = self.owed, None
+        self._is_holding = False
+        if self.pending_commit is not None:
+            changes, self.pending_commit = self.pending_commit, None
             self._store.publish(changes)
 
     # Rows count as uncached until `load`, so that the preloading code is exercised.
@@ -92,10 +92,10 @@ class SimEngine(DriveReader):
     def touch_index(self, table: str, start: bytes, count: int) -> TouchedPages:
         return TouchedPages(b"", 0, 0)
 
-    def begin_read(self, table: str, key: bytes) -> int:
+    def prefetch_value(self, table: str, key: bytes) -> int:
         return int((table, key) not in self._loaded)
 
-    def has_read(self, number: int) -> bool:
+    def poll_prefetch(self, number: int) -> bool:
         return True
 
     def evict_value(self, table: str, key: bytes) -> None:
@@ -107,29 +107,29 @@ class SimEngine(DriveReader):
     def count(self, table: str) -> int:
         return len(self._store.tables[table].values)
 
-    def pages(self, table: str) -> int:
+    def count_pages(self, table: str) -> int:
         return 0
 
-    def next_pages(self, table: str, start: bytes, count: int) -> PageRun:
+    def measure_pages(self, table: str, start: bytes, count: int) -> PageRun:
         return PageRun(b"", 1.0)
 
-    def _attempt(self, jobs: Sequence[Job]) -> list[Any]:
-        if self.owed is not None:
+    def _attempt_commit(self, jobs: Sequence[Job]) -> list[Any]:
+        if self.pending_commit is not None:
             # An earlier commit in the same call has returned, so it must be durable.
-            self.settle()
-            self.hold()
-        is_growing = not all(map(is_freeing, jobs))
-        free_bytes = self._room() if is_growing or not self._has_reserve() else None
+            self.publish_commit()
+            self.hold_commit()
+        is_growing = not all(map(is_freeing_job, jobs))
+        free_bytes = self._free_space() if is_growing or not self._has_reserve() else None
         if is_growing and free_bytes is not None and free_bytes < 0:
             raise StorageFull
         transaction = MemoryTransaction(self._store.tables)
         outcomes = [transaction.run(job, self._changes) for job in jobs]
-        if transaction.changed:
+        if transaction.has_changes:
             if free_bytes is not None and (free_bytes < 0 or transaction.growth() > free_bytes):
                 raise StorageFull
-            self.owed = transaction.changes
-            if not self._holding:
-                self.settle()
+            self.pending_commit = transaction.changes
+            if not self._is_holding:
+                self.publish_commit()
         return outcomes
 
 
@@ -140,11 +140,11 @@ class MemoryEngine(SimEngine):
     """
 
     def __init__(
-        self, tables: dict[str, Table] | None = None, *, bytes_max: int | None = None
+        self, tables: dict[str, MemoryTable] | None = None, *, bytes_max: int | None = None
     ) -> None:
-        super().__init__(Store(tables), self._room_left)
+        super().__init__(MemoryStore(tables), self._free_bytes)
         self.tables = self._store.tables
         self.bytes_max = bytes_max
 
-    def _room_left(self) -> int | None:
+    def _free_bytes(self) -> int | None:
         return None if self.bytes_max is None else max(0, self.bytes_max - self.bytes_used())

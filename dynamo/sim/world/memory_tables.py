@@ -1,7 +1,7 @@
 """In-memory tables with snapshots and transactions, for the simulated drive.
 
-As in LMDB (`mdb_env_write_meta`), a commit becomes visible and durable atomically, so `Store` is
-both what a node sees and what survives a power cut. `SimEngine.owed` holds a commit in flight.
+As in LMDB (`mdb_env_write_meta`), a commit becomes visible and durable atomically, so `MemoryStore` is
+both what a node sees and what survives a power cut. `SimEngine.pending_commit` holds a commit in flight.
 
 Snapshots save only overwritten rows, so the cost of a commit does not depend on table size.
 """
@@ -23,7 +23,7 @@ Rows = dict[bytes, bytes | None]
 """Values by key. None means no value."""
 
 
-class Table:
+class MemoryTable:
     """A sorted in-memory table."""
 
     def __init__(self, values: dict[bytes, bytes] | None = None) -> None:
@@ -45,10 +45,10 @@ class Table:
             del self.values[key]
             del self.keys[bisect_left(self.keys, key)]
 
-    def copy(self) -> Table:
-        return Table(self.values)
+    def copy(self) -> MemoryTable:
+        return MemoryTable(self.values)
 
-    def scan_below(
+    def scan_with_overlay(
         self, rows: Rows, start: bytes, stop: bytes | None
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yield the rows in [start, stop), overlaid with `rows`. Safe against concurrent writes."""
@@ -69,7 +69,7 @@ class Table:
 class MemoryTransaction(JournaledTransaction):
     """A transaction that buffers its changes until the commit."""
 
-    def __init__(self, tables: dict[str, Table]) -> None:
+    def __init__(self, tables: dict[str, MemoryTable]) -> None:
         super().__init__()
         self._tables = tables
         self.changes: dict[str, dict[bytes, bytes | None]] = {table: {} for table in TABLES}
@@ -81,7 +81,7 @@ class MemoryTransaction(JournaledTransaction):
     def scan(
         self, table: str, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        return self._tables[table].scan_below(self.changes[table], start, stop)
+        return self._tables[table].scan_with_overlay(self.changes[table], start, stop)
 
     def growth(self) -> int:
         """Return by how many bytes the tables will grow."""
@@ -100,10 +100,10 @@ class MemoryTransaction(JournaledTransaction):
         return old_value
 
 
-class Store:
-    def __init__(self, tables: dict[str, Table] | None = None) -> None:
-        self.tables = tables or {table: Table() for table in TABLES}
-        self.number = 0
+class MemoryStore:
+    def __init__(self, tables: dict[str, MemoryTable] | None = None) -> None:
+        self.tables = tables or {table: MemoryTable() for table in TABLES}
+        self.commit_number = 0
         """The number of the last commit."""
         self.on_commit: Callable[[Changes], None] | None = None
         """Receives the changes of each commit when it becomes visible."""
@@ -115,7 +115,7 @@ class Store:
             self._views.pop()
         # Readers share a snapshot until the next commit.
         newest_view = self._views[-1]() if self._views else None
-        if newest_view is None or not newest_view.shows(self.tables, reader):
+        if newest_view is None or not newest_view.is_current(self.tables, reader):
             newest_view = StoreView(self.tables, reader)
             self._views.append(weakref.ref(newest_view))
         return newest_view
@@ -124,13 +124,13 @@ class Store:
         """Apply the changes of a commit. From now on they are visible and durable."""
         self._views = [view_ref for view_ref in self._views if view_ref() is not None]
         views = [view for view_ref in self._views if (view := view_ref()) is not None]
-        self.number += 1
-        diff = None if self.on_commit is None else _diff(self.tables, changes)
+        self.commit_number += 1
+        diff = None if self.on_commit is None else _diff_rows(self.tables, changes)
         for name, rows in changes.items():
             if rows:
                 table = self.tables[name]
                 for view in views:
-                    view.keep(name, table, rows)
+                    view.save_old_rows(name, table, rows)
                 for key, value in rows.items():
                     table.set(key, value)
         if diff and self.on_commit is not None:
@@ -139,7 +139,7 @@ class Store:
     def bytes_used(self) -> int:
         return sum(table.bytes_used for table in self.tables.values())
 
-    def copy(self) -> dict[str, Table]:
+    def copy(self) -> dict[str, MemoryTable]:
         return {name: table.copy() for name, table in self.tables.items()}
 
 
@@ -150,17 +150,17 @@ class DriveReader:
 
 
 class StoreView:
-    __slots__ = ("__weakref__", "_tables", "reader", "replaced")
+    __slots__ = ("__weakref__", "_tables", "old_rows", "reader")
 
-    def __init__(self, tables: dict[str, Table], reader: DriveReader) -> None:
+    def __init__(self, tables: dict[str, MemoryTable], reader: DriveReader) -> None:
         self._tables = tables
         self.reader = reader
-        self.replaced: dict[str, Rows] = {}
+        self.old_rows: dict[str, Rows] = {}
         """The old values of the rows that later commits have changed, by table."""
 
     def get(self, table: str, key: bytes) -> bytes | None:
         self._check_open()
-        rows = self.replaced.get(table)
+        rows = self.old_rows.get(table)
         if rows is not None and key in rows:
             return rows[key]
         return self._tables[table].values.get(key)
@@ -170,7 +170,7 @@ class StoreView:
     ) -> Iterator[tuple[bytes, bytes]]:
         live_table = self._tables[table]
         position = bisect_left(live_table.keys, start)
-        while table not in self.replaced:
+        while table not in self.old_rows:
             self._check_open()
             if position >= len(live_table.keys) or (
                 stop is not None and live_table.keys[position] >= stop
@@ -181,21 +181,21 @@ class StoreView:
             position = position + 1
             start = key + b"\0"
         # A commit has changed the table, so `position` may point to another row now.
-        for row in live_table.scan_below(self.replaced[table], start, stop):
+        for row in live_table.scan_with_overlay(self.old_rows[table], start, stop):
             self._check_open()
             yield row
 
     def keys(self, table: str, start: bytes) -> Iterator[bytes]:
         return (key for key, _ in self.scan(table, start))
 
-    def shows(self, tables: dict[str, Table], reader: DriveReader) -> bool:
+    def is_current(self, tables: dict[str, MemoryTable], reader: DriveReader) -> bool:
         """Return True if a new snapshot for `reader` would be the same as this one."""
-        return not self.replaced and self.reader is reader and self._tables is tables
+        return not self.old_rows and self.reader is reader and self._tables is tables
 
-    def keep(self, name: str, table: Table, rows: Rows) -> None:
+    def save_old_rows(self, name: str, table: MemoryTable, rows: Rows) -> None:
         """Save the old values of the rows that a commit is about to replace."""
         if self._tables.get(name) is table:
-            old_rows = self.replaced.setdefault(name, {})
+            old_rows = self.old_rows.setdefault(name, {})
             for key in rows:
                 old_rows.setdefault(key, table.values.get(key))
 
@@ -204,7 +204,7 @@ class StoreView:
             raise StorageFault("The store is closed.")
 
 
-def _diff(tables: dict[str, Table], changes: dict[str, Rows]) -> Changes:
+def _diff_rows(tables: dict[str, MemoryTable], changes: dict[str, Rows]) -> Changes:
     """Return the rows that really change, with their old and new values."""
     diff: Changes = {}
     for name, rows in changes.items():

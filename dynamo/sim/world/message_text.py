@@ -16,7 +16,7 @@ _codec = GossipCodec(CLUSTER)
 _HTTP_PREFIXES = (b"GET ", b"PUT ", b"POST ", b"HEAD ", b"DELETE ", b"HTTP/1.1 ")
 
 
-def datagram_text(packet: bytes) -> str:
+def describe_datagram(packet: bytes) -> str:
     """Return the kind, size and checksum of a gossip datagram."""
     try:
         kind = KINDS[type(_codec.decode(packet))]
@@ -25,7 +25,7 @@ def datagram_text(packet: bytes) -> str:
     return f"{kind} {len(packet)} B {zlib.crc32(packet):08x}"
 
 
-def stream_text(data: bytes) -> str:
+def describe_segment(data: bytes) -> str:
     """Return the first line of an HTTP message, with the size and checksum of the segment.
 
     If the message is a batch of peer operations, the text names the first four. If the segment
@@ -38,16 +38,16 @@ def stream_text(data: bytes) -> str:
     text = line.removesuffix(b"\r").decode("ascii", "replace").removesuffix(" HTTP/1.1")
     _, separator, body = data.partition(b"\r\n\r\n")
     if separator and line.startswith(b"POST /peer/ops"):
-        text += " " + _operations(body)
+        text += " " + _describe_operations(body)
     return f"{text} {len(data)} B {zlib.crc32(data):08x}"
 
 
-def _operations(body: bytes) -> str:
+def _describe_operations(body: bytes) -> str:
     # Imported lazily, so that kernel-only tests can use the network without loading features.
     from dynamo.node.messages import PEER_MESSAGES
 
     try:
-        _, ops = PEER_MESSAGES.requests.open(body)
+        _, ops = PEER_MESSAGES.requests.decode(body)
     except DynamoError:
         return "(part of a batch)"
     return ", ".join(type(op).__name__ for op in ops[:4]) + (" ..." if len(ops) > 4 else "")

@@ -12,8 +12,8 @@ from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.storage.disk.health import DiskHealth
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.sim.world.disk import SimDisk, SimulatedDrive
-from dynamo.sim.world.disk_chunks import Call, SimChunks
-from dynamo.sim.world.disk_timing import Process, Scheduler
+from dynamo.sim.world.disk_chunks import BlockingCall, SimChunks
+from dynamo.sim.world.disk_timing import DiskProcess, Scheduler
 from dynamo.sim.world.memory_engine import SimEngine
 
 READ_ERROR = "Input/output error"
@@ -39,11 +39,11 @@ class MonitoredDrive(SimulatedDrive):
 
     @property
     def bytes_used(self) -> int:
-        return self._store.bytes_used() + self._shelves.bytes_used
+        return self._store.bytes_used() + self._chunk_files.bytes_used
 
     @property
     def bytes_free(self) -> int:
-        free_bytes = self.room()
+        free_bytes = self.free_space()
         return AMPLE_BYTES if free_bytes is None else free_bytes
 
     @property
@@ -54,7 +54,7 @@ class MonitoredDrive(SimulatedDrive):
     def revision(self) -> tuple[int, int, int]:
         """A value that changes whenever the stored data does."""
         faults = self.counts["wiped"] + self.counts["crash"] + self.counts["chunk_flipped"]
-        return self._store.number, self._shelves.changes, faults
+        return self._store.commit_number, self._chunk_files.change_count, faults
 
     def measure_space(self) -> DiskSpace:
         """Return the space as a file system reports it, which includes the node's reserve."""
@@ -65,13 +65,13 @@ class MonitoredDrive(SimulatedDrive):
         self.unreadable.clear()
         self.failed_reads.clear()
 
-    def _make_disk(self, process: Process, engine: SimEngine) -> SimDisk:
+    def _make_disk(self, process: DiskProcess, engine: SimEngine) -> SimDisk:
         self.failed_reads.clear()
         return _MonitoredDisk(self, process, engine)
 
 
 class _MonitoredDisk(SimDisk):
-    def __init__(self, drive: MonitoredDrive, process: Process, engine: SimEngine) -> None:
+    def __init__(self, drive: MonitoredDrive, process: DiskProcess, engine: SimEngine) -> None:
         health = DiskHealth(drive.seconds)
         health.space = drive.measure_space()
         super().__init__(process, engine, _MonitoredChunks(drive, process, health))
@@ -82,27 +82,29 @@ class _MonitoredDisk(SimDisk):
     def check(self) -> Deferred[None]:
         self.health.record_passed_check(self._drive.measure_space(), 0, self._drive.seconds())
         if self._drive.is_full:
-            self.health.note("check", StorageFull())
+            self.health.record_fault("check", StorageFull())
         return succeed(None)
 
 
 class _MonitoredChunks(SimChunks):
-    def __init__(self, drive: MonitoredDrive, process: Process, health: DiskHealth) -> None:
-        super().__init__(drive._shelves, process, drive.room)
+    def __init__(self, drive: MonitoredDrive, process: DiskProcess, health: DiskHealth) -> None:
+        super().__init__(drive._chunk_files, process, drive.free_space)
         self._drive = drive
         # Simulated calls are generators and not functions, but `watch` only passes them on.
-        self._watched = health.watch("chunks", cast(Any, super()._give))
+        self._monitored_submit = health.watch("chunks", cast(Any, super()._submit))
 
-    def _give(self, call: Call) -> Deferred[Any]:
-        return self._watched(cast(Any, call))
+    def _submit(self, call: BlockingCall) -> Deferred[Any]:
+        return self._monitored_submit(cast(Any, call))
 
-    def _read(self, digest: bytes, start: int, stop: int | None) -> Call:
-        if digest in self._drive.unreadable and digest in self._shelves.live:
+    def _read(self, digest: bytes, start: int, stop: int | None) -> BlockingCall:
+        if digest in self._drive.unreadable and digest in self._files.live:
             self._drive.failed_reads.add(digest)
             raise StorageFault(f"A chunk file cannot be read ({READ_ERROR}).")
         return (yield from super()._read(digest, start, stop))
 
-    def _write(self, digest: bytes, data: bytes, uses_reserve: bool, defers_sync: bool) -> Call:
-        if digest in self._drive.unreadable and digest in self._shelves.live:
+    def _write(
+        self, digest: bytes, data: bytes, uses_reserve: bool, defers_sync: bool
+    ) -> BlockingCall:
+        if digest in self._drive.unreadable and digest in self._files.live:
             raise StorageFault(f"A chunk file cannot be replaced ({READ_ERROR}).")
         return (yield from super()._write(digest, data, uses_reserve, defers_sync))

@@ -1,7 +1,7 @@
 """The simulated network of machines and one-way links.
 
 Faults act on links. Datagrams may be lost; TCP data is only delayed, until the connection times out
-after `GIVE_UP_S`.
+after `TCP_TIMEOUT_S`.
 """
 
 from __future__ import annotations
@@ -12,25 +12,25 @@ from typing import Any, Literal, Protocol
 
 import attrs
 
-from dynamo.sim.world.schedule import Call, Schedule
+from dynamo.sim.world.schedule import Schedule, ScheduledCall
 from dynamo.sim.world.trace import Trace
 
-GIVE_UP_S = 924.6
+TCP_TIMEOUT_S = 924.6
 """TCP retransmission timeout, as with Linux's default `tcp_retries2` of 15 (ip-sysctl.rst)."""
 
 RETRANSMIT_S = 0.4
 """Maximum delay until blocked TCP data is retransmitted over a restored link."""
 
-PACKET_S = 0.00001
+PACKET_SPACING_S = 0.00001
 """Spacing between buffered packets when a link releases them."""
 
-HELD_MAX = 1000
+BUFFERED_PACKETS_MAX = 1000
 """Packets that a link can buffer (Linux's `txqueuelen`), excluding established TCP streams."""
 
-READS_FIRST = 0.75
+READS_FIRST_ODDS = 0.75
 """Probability that a resumed process services its sockets before its timers."""
 
-EPHEMERAL = 32768
+FIRST_EPHEMERAL_PORT = 32768
 """The first port for outgoing connections. Linux uses 32768 to 60999 by default."""
 
 
@@ -50,7 +50,7 @@ class Link:
     loss: float = 0.0
     """Probability that a datagram is lost."""
 
-    twice: float = 0.0
+    duplication: float = 0.0
     """Probability that a datagram is duplicated."""
 
     cut: bool = False
@@ -65,10 +65,10 @@ class Link:
     holding: bool = False
     """True while the link buffers packets for later delivery."""
 
-    held: list[Callable[[], None]] = attrs.field(factory=list)
+    buffered_packets: list[Callable[[], None]] = attrs.field(factory=list)
     """Delivery callbacks of the buffered packets, in order."""
 
-    waiting: dict[Any, None] = attrs.field(factory=dict)
+    blocked_pipes: dict[Any, None] = attrs.field(factory=dict)
     """TCP streams (`tcp_pipe.Pipe`) blocked on this link, in order."""
 
 
@@ -84,7 +84,7 @@ class Machine:
         self.paused = False
         """True while the process is paused, for instance by SIGSTOP or by a hypervisor. The kernel
         still accepts connections, and keeps incoming data until its buffers are full."""
-        self.burden = 0.0
+        self.event_cost_s = 0.0
         """Simulated CPU time per event, in seconds, to model a slow machine."""
         self.message_cost_s = 0.0
         """Simulated CPU time for each datagram or piece of TCP data, sent or received."""
@@ -94,17 +94,17 @@ class Machine:
         """`DatagramPort`s by port number."""
         self.tcp: dict[int, Any] = {}
         """Listening `StreamPort`s by port number."""
-        self.ends: dict[Any, None] = {}
+        self.endpoints: dict[Any, None] = {}
         """The local `TcpEndpoint` of each open connection."""
         self._busy_until = 0.0
-        self._held: list[Call] = []
-        self._ephemeral = EPHEMERAL
+        self._deferred_calls: list[ScheduledCall] = []
+        self._last_port = FIRST_EPHEMERAL_PORT
 
     def ephemeral_port(self) -> int:
-        self._ephemeral += 1
-        if self._ephemeral > 60999:
-            self._ephemeral = EPHEMERAL
-        return self._ephemeral
+        self._last_port += 1
+        if self._last_port > 60999:
+            self._last_port = FIRST_EPHEMERAL_PORT
+        return self._last_port
 
     def pause(self) -> None:
         """Pause the process. Its calls wait until `resume`."""
@@ -118,25 +118,25 @@ class Machine:
         self.paused = False
         now = self.network.schedule.now
         # During the pause, a call may have been cancelled, rescheduled or queued twice.
-        due_calls = [c for c in dict.fromkeys(self._held) if c.due and c.getTime() <= now]
-        self._held.clear()
-        timers_first = self.network.rng.random() >= READS_FIRST
-        for call in sorted(due_calls, key=lambda call: call.timed != timers_first):
-            call.move(now)
+        due_calls = [c for c in dict.fromkeys(self._deferred_calls) if c.due and c.getTime() <= now]
+        self._deferred_calls.clear()
+        timers_first = self.network.rng.random() >= READS_FIRST_ODDS
+        for call in sorted(due_calls, key=lambda call: call.is_timer != timers_first):
+            call.reschedule(now)
 
     def end_process(self) -> None:
         """Release the ports and pending calls of a terminated process."""
         self.udp.clear()
         self.tcp.clear()
-        self._held.clear()
+        self._deferred_calls.clear()
         self.paused = False
-        self.burden = self._busy_until = 0.0
+        self.event_cost_s = self._busy_until = 0.0
 
-    def holds(self, call: Call) -> bool:
+    def defer_if_paused(self, call: ScheduledCall) -> bool:
         """If the process is paused, defer `call` until `resume` and return True."""
         if self.paused:
             call.due = True
-            self._held.append(call)
+            self._deferred_calls.append(call)
         return self.paused
 
     def charge_message(self) -> None:
@@ -146,17 +146,17 @@ class Machine:
             self._busy_until = max(self._busy_until, self.network.schedule.now)
             self._busy_until += self.message_cost_s
 
-    def admits(self, call: Call) -> bool:
+    def admit_call(self, call: ScheduledCall) -> bool:
         """Return True if `call` may run now. Otherwise defer it until the process is available."""
         schedule = self.network.schedule
-        if self.holds(call):
+        if self.defer_if_paused(call):
             return False
-        if self.burden or self.message_cost_s:
+        if self.event_cost_s or self.message_cost_s:
             if schedule.now < self._busy_until:
                 call.due = True
                 call.reset(self._busy_until - schedule.now)
                 return False
-            self._busy_until = schedule.now + self.burden
+            self._busy_until = schedule.now + self.event_cost_s
         return True
 
 
@@ -166,7 +166,7 @@ class SocketOwner(Protocol):
     machine: Machine
     dead: bool
 
-    def soon(self, func: Callable[..., Any], *arguments: Any) -> None:
+    def call_soon(self, func: Callable[..., Any], *arguments: Any) -> None:
         """Schedule `func` as a socket event in the next reactor iteration."""
 
 
@@ -181,7 +181,7 @@ class Network:
         """The IP addresses of the machines by name."""
         self._paths: dict[tuple[str, str], Link] = {}
 
-    def machine(self, name: str, ip: str) -> Machine:
+    def add_machine(self, name: str, ip: str) -> Machine:
         machine = self.machines[ip] = Machine(self, name, ip)
         self.names[name] = ip
         return machine
@@ -208,22 +208,22 @@ class Network:
     def open(self, path: Link) -> None:
         """Unblock a link, and deliver its pending data."""
         path.cut = path.holding = path.stalled = False
-        self.let_go(path)
-        pipes, path.waiting = path.waiting, {}
+        self.release_packets(path)
+        pipes, path.blocked_pipes = path.blocked_pipes, {}
         for pipe in pipes:
-            pipe.go_on(self.rng.uniform(0.0, RETRANSMIT_S))
+            pipe.retransmit(self.rng.uniform(0.0, RETRANSMIT_S))
 
-    def hold(self, path: Link, deliver: Callable[[], None]) -> None:
+    def buffer_packet(self, path: Link, deliver: Callable[[], None]) -> None:
         """Buffer a packet on a link, or drop it if the buffer is full."""
-        if len(path.held) < HELD_MAX:
-            path.held.append(deliver)
+        if len(path.buffered_packets) < BUFFERED_PACKETS_MAX:
+            path.buffered_packets.append(deliver)
 
-    def let_go(self, path: Link) -> None:
+    def release_packets(self, path: Link) -> None:
         """Deliver a link's buffered packets in order."""
-        packets, path.held = path.held, []
+        packets, path.buffered_packets = path.buffered_packets, []
         delay_s = self.delay(path) if packets else 0.0
         for number, deliver in enumerate(packets):
-            self.later(delay_s + number * PACKET_S, deliver)
+            self.call_later(delay_s + number * PACKET_SPACING_S, deliver)
 
     def power_on(self, machine: Machine) -> None:
         """Power a machine on, and deliver pending TCP data over its unblocked links."""
@@ -236,10 +236,12 @@ class Network:
         """Return a random one-way packet delay, in seconds."""
         return path.latency + path.jitter * self.rng.random()
 
-    def between(self, local: Machine, remote: Machine) -> list[Any]:
+    def endpoints_between(self, local: Machine, remote: Machine) -> list[Any]:
         """Return the local endpoints of all connections between `local` and `remote`."""
-        return [endpoint for endpoint in local.ends if endpoint.far_machine is remote]
+        return [endpoint for endpoint in local.endpoints if endpoint.peer_machine is remote]
 
-    def later(self, seconds: float, func: Callable[..., Any], *arguments: Any) -> Call:
+    def call_later(
+        self, seconds: float, func: Callable[..., Any], *arguments: Any
+    ) -> ScheduledCall:
         """Schedule a network event, which is unaffected by paused or dead machines."""
         return self.schedule.call(seconds, None, func, arguments)

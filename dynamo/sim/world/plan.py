@@ -13,7 +13,7 @@ from typing import Any
 
 import attrs
 
-LASTING_S = 100.0
+UNTIL_END_S = 100.0
 """The duration that marks a fault as lasting until the end of the run."""
 
 
@@ -61,7 +61,7 @@ class Operation:
     def file(self) -> tuple[str, str]:
         return (self.bucket, self.key)
 
-    def count(self, option: str) -> int | None:
+    def quorum_option(self, option: str) -> int | None:
         """Return the option "r" or "w" as an integer, or None if unset."""
         return int(self.options[option]) if option in self.options else None
 
@@ -161,27 +161,27 @@ class Plan:
     """The buckets of an `--operator` run, which executes `faults` as its steps. Otherwise empty."""
 
 
-class Script:
+class PlanBuilder:
     """A builder for part of a plan. Its operations are numbered from `first`."""
 
     def __init__(self, rng: Random, names: Sequence[str], clients: int, first: int = 1) -> None:
         self.rng = rng
         self.names = names
         self.clients = clients
-        self._first = first
+        self._first_number = first
         self.operations: list[Operation] = []
         self.faults: list[PlannedFault] = []
 
     def add(self, at: float, kind: str, **fields: Any) -> int:
         """Add an operation, and return its number."""
-        number = self._first + len(self.operations)
+        number = self._first_number + len(self.operations)
         self.operations.append(Operation(number=number, at=max(at, 0.0), kind=kind, **fields))
         return number
 
-    def any_client(self) -> int:
+    def pick_client(self) -> int:
         return self.rng.randrange(self.clients)
 
 
-def in_order(operations: Iterable[Operation], seconds: float = inf) -> tuple[Operation, ...]:
+def sort_operations(operations: Iterable[Operation], seconds: float = inf) -> tuple[Operation, ...]:
     """Return the operations that begin before `seconds`, in order of time."""
     return tuple(sorted((o for o in operations if o.at < seconds), key=lambda o: (o.at, o.number)))

@@ -19,27 +19,27 @@ from dynamo.log import make_logger
 from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.sim.world.connections import Connector, StreamPort
 from dynamo.sim.world.network import Machine, Network
-from dynamo.sim.world.schedule import Call
+from dynamo.sim.world.schedule import ScheduledCall
 from dynamo.sim.world.udp import DatagramPort
 
 log = make_logger()
 
-current: list[str] = [""]
+current_machine: list[str] = [""]
 """Holds the name of the currently executing machine, or "", for attributing log lines."""
 
 
-def take_turn(machine: Machine, call: Call) -> None:
+def run_on_machine(machine: Machine, call: ScheduledCall) -> None:
     """Run a call in the context of `machine`, logging exceptions as a real reactor does."""
-    previous_name, current[0] = current[0], machine.name
+    previous_name, current_machine[0] = current_machine[0], machine.name
     try:
-        call.act(*call.arguments, **call.keywords)
+        call.func(*call.arguments, **call.keywords)
     except Exception:
         log.failure("Unhandled error in an event")
     finally:
-        current[0] = previous_name
+        current_machine[0] = previous_name
 
 
-class Threads:
+class ThreadScheduler:
     """The scheduler for a process's simulated threads, which stop while the process is paused."""
 
     def __init__(self, machine: Machine) -> None:
@@ -49,18 +49,20 @@ class Threads:
     def seconds(self) -> float:
         return self._schedule.now
 
-    def callLater(self, delay: float, func: Callable[..., Any], /, *arguments: Any) -> Call:
+    def callLater(
+        self, delay: float, func: Callable[..., Any], /, *arguments: Any
+    ) -> ScheduledCall:
         return self._schedule.call(delay, self, func, arguments)
 
-    def perform(self, call: Call) -> None:
+    def perform(self, call: ScheduledCall) -> None:
         """Run a call that is due. If the process is paused, the call waits."""
-        if not self._machine.holds(call):
-            take_turn(self._machine, call)
+        if not self._machine.defer_if_paused(call):
+            run_on_machine(self._machine, call)
 
 
 @implementer(IHostnameResolver)
 @attrs.frozen
-class MachineNames:
+class MachineResolver:
     """Resolves the names of simulated machines."""
 
     network: Network
@@ -113,27 +115,27 @@ class Reactor:
 
     def callLater(
         self, delay: float, callable: Callable[..., Any], *args: Any, **kwargs: Any
-    ) -> Call:
+    ) -> ScheduledCall:
         assert delay >= 0, f"a delay of {delay} s"
         return self._schedule.call(delay, self, callable, args, kwargs)
 
-    def soon(self, func: Callable[..., Any], *arguments: Any) -> None:
+    def call_soon(self, func: Callable[..., Any], *arguments: Any) -> None:
         """Schedule `func` as a socket event in the next reactor iteration."""
-        self._schedule.call(0.0, self, func, arguments).timed = False
+        self._schedule.call(0.0, self, func, arguments).is_timer = False
 
-    def getDelayedCalls(self) -> list[Call]:
+    def getDelayedCalls(self) -> list[ScheduledCall]:
         raise NotImplementedError("The simulated reactor cannot list its delayed calls.")
 
     def callFromThread(self, callable: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
         self._schedule.call(0.0, self, callable, args, kwargs)
 
-    def perform(self, call: Call) -> None:
+    def perform(self, call: ScheduledCall) -> None:
         """Run a call that is due. If the process is paused or busy, the call waits."""
         if self.dead:
             # Leave the call active, so that finalizers of the dead process can still cancel it.
             call.due = True
-        elif self.machine.admits(call):
-            take_turn(self.machine, call)
+        elif self.machine.admit_call(call):
+            run_on_machine(self.machine, call)
 
     # Network.
 
@@ -161,8 +163,8 @@ class Reactor:
         return datagram_port
 
     @property
-    def nameResolver(self) -> MachineNames:
-        return MachineNames(self.machine.network)
+    def nameResolver(self) -> MachineResolver:
+        return MachineResolver(self.machine.network)
 
     def installNameResolver(self, resolver: IHostnameResolver) -> IHostnameResolver:
         raise NotImplementedError("The simulated reactor knows only the names of its machines.")

@@ -30,19 +30,19 @@ T = TypeVar("T")
 
 
 @implementer(IDelayedCall)
-class Call:
+class ScheduledCall:
     """A scheduled call, which can be cancelled or moved to another time."""
 
     __slots__ = (
         "_cancelled",
         "_schedule",
         "_time",
-        "act",
         "arguments",
         "due",
+        "func",
+        "is_timer",
         "keywords",
         "owner",
-        "timed",
     )
 
     def __init__(
@@ -59,11 +59,11 @@ class Call:
         self._cancelled = False
         self.due = True
         """True if the call still has to run."""
-        self.timed = True
+        self.is_timer = True
         """True for a timer, False for a socket event."""
         self.owner = owner
         """The process whose `perform` method runs the call; None for the simulator's own calls."""
-        self.act = func
+        self.func = func
         self.arguments = arguments
         self.keywords = keywords
 
@@ -74,25 +74,25 @@ class Call:
         return self.due
 
     def cancel(self) -> None:
-        self._check()
+        self._check_active()
         self.due = False
         self._cancelled = True
-        self._schedule.forget(self)
+        self._schedule.discard(self)
 
     def reset(self, secondsFromNow: float) -> None:
-        self._check()
-        self.move(self._schedule.now + secondsFromNow)
+        self._check_active()
+        self.reschedule(self._schedule.now + secondsFromNow)
 
     def delay(self, secondsLater: float) -> None:
-        self._check()
-        self.move(self._time + secondsLater)
+        self._check_active()
+        self.reschedule(self._time + secondsLater)
 
-    def move(self, time: float) -> None:
+    def reschedule(self, time: float) -> None:
         """Reschedule the call to an absolute time."""
         self._time = time
-        self._schedule.put(self)
+        self._schedule.enqueue(self)
 
-    def _check(self) -> None:
+    def _check_active(self) -> None:
         if self._cancelled:
             raise AlreadyCancelled
         if not self.due:
@@ -105,14 +105,16 @@ class Schedule:
         """The virtual time in seconds."""
         self.turn = 0
         """Number of calls that have run."""
-        self._heap: list[tuple[float, int, Call]] = []
+        self._heap: list[tuple[float, int, ScheduledCall]] = []
         self._numbers = count()
-        self._debris = 0
+        self._cancelled_count = 0
 
     def seconds(self) -> float:
         return self.now
 
-    def callLater(self, delay: float, func: Callable[..., Any], *args: Any, **kwargs: Any) -> Call:
+    def callLater(
+        self, delay: float, func: Callable[..., Any], *args: Any, **kwargs: Any
+    ) -> ScheduledCall:
         """Schedule a call of the simulator itself. It also runs if machines are paused or dead."""
         return self.call(delay, None, func, args, kwargs)
 
@@ -123,32 +125,32 @@ class Schedule:
         func: Callable[..., Any],
         arguments: tuple[Any, ...] = (),
         keywords: dict[str, Any] | None = None,
-    ) -> Call:
+    ) -> ScheduledCall:
         """Schedule `func` to run in `delay` seconds, through `owner.perform` if it has an owner."""
         time = self.now + delay
-        call = Call(self, time, owner, func, arguments, keywords or {})
+        call = ScheduledCall(self, time, owner, func, arguments, keywords or {})
         heappush(self._heap, (time, next(self._numbers), call))
         return call
 
-    def put(self, call: Call) -> None:
+    def enqueue(self, call: ScheduledCall) -> None:
         """Enqueue a rescheduled call. Its old heap entry becomes stale."""
         heappush(self._heap, (call.getTime(), next(self._numbers), call))
 
-    def forget(self, call: Call) -> None:
+    def discard(self, call: ScheduledCall) -> None:
         """Release a cancelled call's references, and compact the heap if it is mostly stale."""
-        call.act = call.arguments = call.keywords = None  # type: ignore[assignment]
-        self._debris += 1
-        if self._debris > CANCELLED_MIN and self._debris * 2 > len(self._heap):
+        call.func = call.arguments = call.keywords = None  # type: ignore[assignment]
+        self._cancelled_count += 1
+        if self._cancelled_count > CANCELLED_MIN and self._cancelled_count * 2 > len(self._heap):
             self._heap = [
                 entry for entry in self._heap if entry[2].due and entry[2].getTime() == entry[0]
             ]
             heapify(self._heap)
-            self._debris = 0
+            self._cancelled_count = 0
 
-    def pending(self, owner: Any) -> list[str]:
+    def pending_names(self, owner: Any) -> list[str]:
         """Return the names of the functions that are still scheduled for `owner`."""
         return [
-            getattr(call.act, "__qualname__", type(call.act).__name__)
+            getattr(call.func, "__qualname__", type(call.func).__name__)
             for time, _, call in self._heap
             if call.owner is owner and call.due and call.getTime() == time
         ]
@@ -156,7 +158,7 @@ class Schedule:
     def run_until(self, deadline: float) -> None:
         """Run all calls that are due by `deadline`. Then set the time to `deadline`."""
         while self._heap and self._heap[0][0] <= deadline:
-            self._step()
+            self._run_next()
         self.now = max(self.now, deadline)
 
     def run_while(self, condition: Callable[[], bool], deadline: float) -> bool:
@@ -168,7 +170,7 @@ class Schedule:
             if not self._heap or self._heap[0][0] > deadline:
                 self.now = max(self.now, deadline)
                 return False
-            self._step()
+            self._run_next()
         return True
 
     def wait(self, work: Deferred[T] | Coroutine[Any, Any, T]) -> T:
@@ -186,7 +188,7 @@ class Schedule:
         """Run `work` in the background. An error in it is a simulator bug, and aborts the run."""
         ensureDeferred(work).addErrback(lambda failure: self.callLater(0.0, failure.raiseException))
 
-    def _step(self) -> None:
+    def _run_next(self) -> None:
         time, _, call = heappop(self._heap)
         # Skip stale entries of cancelled or rescheduled calls.
         if not call.due or call._time != time:
@@ -196,7 +198,7 @@ class Schedule:
         self.turn += 1
         call.due = False
         if call.owner is None:
-            call.act(*call.arguments, **call.keywords)
+            call.func(*call.arguments, **call.keywords)
         else:
             call.owner.perform(call)
 
@@ -211,16 +213,16 @@ class WallClock:
     def __init__(self, schedule: Schedule, offset: float = 0.0, drift: float = 0.0) -> None:
         self._schedule = schedule
         self._set_at = START_S
-        self._set_to = EPOCH_S + offset
+        self._base_time = EPOCH_S + offset
         self._drift = drift
         self._offset = offset
 
     def __call__(self) -> float:
-        return self._set_to + (self._schedule.now - self._set_at) * (1.0 + self._drift)
+        return self._base_time + (self._schedule.now - self._set_at) * (1.0 + self._drift)
 
     def jump(self, seconds: float) -> None:
         """Step the clock by `seconds`, which may be negative."""
-        self._set_to = self() + seconds
+        self._base_time = self() + seconds
         self._set_at = self._schedule.now
 
     def drift(self, rate: float) -> None:
@@ -228,8 +230,8 @@ class WallClock:
         self.jump(0.0)
         self._drift = rate
 
-    def set_right(self) -> None:
+    def synchronize(self) -> None:
         """Undo all jumps and drift, keeping only the initial offset."""
         self._set_at = self._schedule.now
-        self._set_to = EPOCH_S + self._offset + self._set_at - START_S
+        self._base_time = EPOCH_S + self._offset + self._set_at - START_S
         self._drift = 0.0

@@ -14,7 +14,7 @@ class Violation:
     at: float
     """Virtual seconds since the start of the run."""
 
-    text: str
+    message: str
 
 
 @attrs.define
@@ -24,11 +24,11 @@ class Tally:
 
     violations: list[Violation] = attrs.field(factory=list)
 
-    def held(self, invariant: str, times: int = 1) -> None:
+    def record_pass(self, invariant: str, times: int = 1) -> None:
         """Count passed checks of an invariant."""
         self.exercised[invariant] += times
 
-    def broken(self, invariant: str, at: float, message: str) -> None:
+    def record_violation(self, invariant: str, at: float, message: str) -> None:
         """Record a violation. `at` is in virtual seconds since the start of the run."""
         self.exercised[invariant] += 1
         self.violations.append(Violation(invariant, at, message))

@@ -1,7 +1,7 @@
 """One direction of a simulated TCP connection.
 
 Writes within one event form a segment, which may be split in transit. On a blocked link, segments
-wait until `GIVE_UP_S`; on a full receive buffer, they wait indefinitely.
+wait until `TCP_TIMEOUT_S`; on a full receive buffer, they wait indefinitely.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ from typing import Any, Protocol
 
 from twisted.internet.error import ConnectionLost
 
-from dynamo.sim.world.network import GIVE_UP_S, Machine, Network
+from dynamo.sim.world.network import TCP_TIMEOUT_S, Machine, Network
 
 WINDOW_BYTES = 256 * 1024
 """Receive buffer size. A sender is paused when more than this is in flight or unread."""
 
-SPLIT = 0.01
+SPLIT_ODDS = 0.01
 """Probability that a segment is split in two."""
 
 FIN = object()
@@ -23,29 +23,29 @@ RESET = object()
 """End-of-stream sentinels, for an orderly close and for a reset."""
 
 
-class Side(Protocol):
+class PipeEndpoint(Protocol):
     """The interface that `Pipe` requires of a TCP endpoint."""
 
     machine: Machine
     is_server: bool
 
-    def room(self) -> int:
+    def receive_window(self) -> int:
         """Return the receive window in bytes."""
 
-    def arrived(self, data: bytes) -> None:
+    def receive_segment(self, data: bytes) -> None:
         """Receive a segment."""
 
-    def marked(self, flag: object) -> None:
+    def receive_flag(self, flag: object) -> None:
         """Receive `FIN` or `RESET`."""
 
-    def lost(self, error: Exception) -> None:
+    def fail_connection(self, error: Exception) -> None:
         """End the connection with an error."""
 
 
 class Pipe:
     """An ordered byte stream from `source` to `sink`."""
 
-    def __init__(self, network: Network, source: Side, sink: Side) -> None:
+    def __init__(self, network: Network, source: PipeEndpoint, sink: PipeEndpoint) -> None:
         self.network = network
         self.path = network.path(source.machine.ip, sink.machine.ip)
         self.source = source
@@ -55,15 +55,15 @@ class Pipe:
         or `FIN` or `RESET`."""
         self._free_at = 0.0
         """When the link will have finished transmitting all bytes written so far."""
-        self._last_at = 0.0
+        self._last_arrival_at = 0.0
         """Arrival time of the last segment. Later segments must not arrive before it."""
         self._turn = -1
         """Sequence number of the scheduler event that may still extend the last segment, or -1."""
-        self._flying = False
+        self._is_in_flight = False
         """True while the first queued segment is in flight."""
         self._blocked_since = -1.0
         """When the link first blocked a segment; -1 if not blocked."""
-        self._shut = False
+        self._is_window_closed = False
         """True while the receive buffer of the far end is full."""
 
     def write(self, data: bytes) -> None:
@@ -75,43 +75,43 @@ class Pipe:
             self.queue[-1][1].append(data)
             return
         self._turn = schedule.turn
-        self._push([data])
+        self._enqueue([data])
 
-    def send(self, flag: object) -> None:
+    def send_flag(self, flag: object) -> None:
         """Send `FIN` or `RESET` after the bytes that were written."""
         self._turn = -1
-        self._push(flag)
+        self._enqueue(flag)
 
-    def _push(self, segment: Any) -> None:
+    def _enqueue(self, segment: Any) -> None:
         arrival_time = max(self._free_at, self.network.schedule.now) + self.network.delay(self.path)
-        self._last_at = arrival_time = max(arrival_time, self._last_at)
+        self._last_arrival_at = arrival_time = max(arrival_time, self._last_arrival_at)
         self.queue.append((arrival_time, segment))
-        if not self._flying and not self._shut and self._blocked_since < 0:
-            self._fly()
+        if not self._is_in_flight and not self._is_window_closed and self._blocked_since < 0:
+            self._transmit()
 
-    def _fly(self) -> None:
-        self._flying = True
+    def _transmit(self) -> None:
+        self._is_in_flight = True
         delay_s = max(self.queue[0][0] - self.network.schedule.now, 0.0)
-        self.network.later(delay_s, self._arrive)
+        self.network.call_later(delay_s, self._handle_arrival)
 
-    def _arrive(self) -> None:
-        self._flying = False
+    def _handle_arrival(self) -> None:
+        self._is_in_flight = False
         if not self.queue:
             return
         network = self.network
         path = self.path
         is_blocked = path.cut or (path.firewall and self.sink.is_server)
         if is_blocked or path.stalled or not self.sink.machine.up:
-            self._wait()
+            self._block()
             return
         segment = self.queue[0][1]
         # This segment is complete. Bytes that are written now form a new one.
         self._turn = -1
         if isinstance(segment, list):
             data = segment[0] if len(segment) == 1 else b"".join(segment)
-            window_bytes = self.sink.room()
+            window_bytes = self.sink.receive_window()
             if window_bytes <= 0:
-                self._shut = True
+                self._is_window_closed = True
                 return
             self.queue.pop(0)
             if len(data) > window_bytes:
@@ -121,58 +121,58 @@ class Pipe:
             self._deliver(data)
         else:
             self.queue.pop(0)
-            self.sink.marked(segment)
-        if self.queue and not self._flying:
-            self._fly()
+            self.sink.receive_flag(segment)
+        if self.queue and not self._is_in_flight:
+            self._transmit()
 
     def _deliver(self, data: bytes) -> None:
         network = self.network
-        if len(data) > 1 and network.rng.random() < SPLIT:
+        if len(data) > 1 and network.rng.random() < SPLIT_ODDS:
             split_offset = network.rng.randrange(1, len(data))
             self.queue.insert(
                 0, (network.schedule.now + network.delay(self.path), [data[split_offset:]])
             )
             data = data[:split_offset]
-        self.sink.arrived(data)
+        self.sink.receive_segment(data)
 
-    def _wait(self) -> None:
-        self.path.waiting[self] = None
+    def _block(self) -> None:
+        self.path.blocked_pipes[self] = None
         if self._blocked_since < 0:
             self._blocked_since = self.network.schedule.now
-            self.network.later(GIVE_UP_S, self._give_up, self._blocked_since)
+            self.network.call_later(TCP_TIMEOUT_S, self._time_out, self._blocked_since)
 
-    def go_on(self, seconds: float) -> None:
+    def retransmit(self, seconds: float) -> None:
         """Retransmit blocked segments after `seconds`, now that the link is restored."""
         self._blocked_since = -1.0
-        if self.queue and not self._flying:
-            self._flying = True
-            self.network.later(seconds, self._arrive)
+        if self.queue and not self._is_in_flight:
+            self._is_in_flight = True
+            self.network.call_later(seconds, self._handle_arrival)
 
-    def widen(self) -> None:
+    def reopen_window(self) -> None:
         """Resume sending after the receive window has reopened."""
-        if self._shut:
-            self._shut = False
-            if self.queue and not self._flying and self._blocked_since < 0:
-                self._fly()
+        if self._is_window_closed:
+            self._is_window_closed = False
+            if self.queue and not self._is_in_flight and self._blocked_since < 0:
+                self._transmit()
 
-    def _give_up(self, blocked_since: float) -> None:
+    def _time_out(self, blocked_since: float) -> None:
         if self._blocked_since == blocked_since:
             self.drop()
-            self.source.lost(ConnectionLost())
+            self.source.fail_connection(ConnectionLost())
 
     def drop(self) -> None:
         """Drop everything that has not arrived yet."""
         self.queue.clear()
-        self.path.waiting.pop(self, None)
+        self.path.blocked_pipes.pop(self, None)
         self._blocked_since = -1.0
-        self._shut = False
+        self._is_window_closed = False
 
     def abandon(self) -> None:
         """Discard unsent data after the sender has died or aborted.
 
         Up to one window is already in flight and still arrives, unless the receiver is unreachable.
         """
-        window_bytes = min(self.sink.room(), WINDOW_BYTES)
+        window_bytes = min(self.sink.receive_window(), WINDOW_BYTES)
         if self.path.cut or not self.sink.machine.up or window_bytes <= 0:
             self.drop()
             return

@@ -20,7 +20,7 @@ class Trace:
     ) -> None:
         self.on = on
         self._seconds = seconds
-        self._began = seconds()
+        self._started_at = seconds()
         self._write = write
         self._hash = hashlib.sha256()
 
@@ -29,7 +29,7 @@ class Trace:
         formatting."""
         if not self.on:
             return
-        elapsed_s = self._seconds() - self._began
+        elapsed_s = self._seconds() - self._started_at
         line = f"{int(elapsed_s // 60):02d}:{elapsed_s % 60:09.6f} {source:<8} {message}"
         self._hash.update(line.encode() + b"\n")
         if self._write is not None:

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IListeningPort, IUDPTransport
 from zope.interface import implementer
 
-from dynamo.sim.world.message_text import datagram_text
+from dynamo.sim.world.message_text import describe_datagram
 from dynamo.sim.world.network import SocketOwner
 
 PAYLOAD_MAX = 65507
@@ -32,7 +32,7 @@ class DatagramPort:
         self._network = reactor.machine.network
         self._port = port
         self._protocol = protocol
-        self._kept = 0
+        self._buffered_bytes = 0
 
     def startListening(self) -> None:
         self._machine.udp[self._port] = self
@@ -61,18 +61,18 @@ class DatagramPort:
         path = network.path(self._machine.ip, host)
         if network.trace.on:
             name = network.machines[host].name
-            network.trace.add(self._machine.name, f"udp > {name} {datagram_text(packet)}")
+            network.trace.add(self._machine.name, f"udp > {name} {describe_datagram(packet)}")
         if path.cut or (path.loss and network.rng.random() < path.loss):
             return
         if path.holding:
-            network.hold(path, partial(self._arrive, packet, addr))
+            network.buffer_packet(path, partial(self._handle_arrival, packet, addr))
             return
-        network.later(network.delay(path), self._arrive, packet, addr)
-        if path.twice and network.rng.random() < path.twice:
+        network.call_later(network.delay(path), self._handle_arrival, packet, addr)
+        if path.duplication and network.rng.random() < path.duplication:
             # The second copy takes longer, so that later datagrams can overtake it.
-            network.later(network.delay(path) * 3, self._arrive, packet, addr)
+            network.call_later(network.delay(path) * 3, self._handle_arrival, packet, addr)
 
-    def _arrive(self, packet: bytes, addr: tuple[str, int]) -> None:
+    def _handle_arrival(self, packet: bytes, addr: tuple[str, int]) -> None:
         machine = self._network.machines[addr[0]]
         port = machine.udp.get(addr[1])
         if port is not None and machine.up:
@@ -81,13 +81,13 @@ class DatagramPort:
     def receive(self, packet: bytes, sender: tuple[str, int]) -> None:
         """Queue a datagram for the process, or drop it if the receive buffer is full."""
         size = len(packet) + PACKET_BYTES
-        if self._kept + size > BUFFER_BYTES:
+        if self._buffered_bytes + size > BUFFER_BYTES:
             return
-        self._kept += size
-        self._reactor.soon(self._hand_over, packet, sender)
+        self._buffered_bytes += size
+        self._reactor.call_soon(self._deliver, packet, sender)
 
-    def _hand_over(self, packet: bytes, sender: tuple[str, int]) -> None:
-        self._kept -= len(packet) + PACKET_BYTES
+    def _deliver(self, packet: bytes, sender: tuple[str, int]) -> None:
+        self._buffered_bytes -= len(packet) + PACKET_BYTES
         if self._machine.udp.get(self._port) is self:
             self._machine.charge_message()
             self._protocol.datagramReceived(packet, sender)

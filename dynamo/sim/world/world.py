@@ -29,14 +29,14 @@ from twisted.internet.defer import Deferred
 from dynamo.config import Config, build
 from dynamo.config.first_start import Preparation
 from dynamo.kernel.assembly.environment import Environment
-from dynamo.kernel.hosts import by_host, host_of, index_of, is_first, member_name
+from dynamo.kernel.hosts import host_of, index_of, is_first, member_name, members_by_host
 from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDisks
 from dynamo.runtime.folder import MemoryFolder
 from dynamo.sim.world.disk import SimulatedDrive
 from dynamo.sim.world.message_text import CLUSTER
 from dynamo.sim.world.network import Machine, Network
 from dynamo.sim.world.open_node import OpenNode
-from dynamo.sim.world.reactor import Reactor, Threads, current
+from dynamo.sim.world.reactor import Reactor, ThreadScheduler, current_machine
 from dynamo.sim.world.schedule import START_S, Schedule, WallClock
 from dynamo.sim.world.tcp_pipe import FIN
 from dynamo.sim.world.trace import Trace
@@ -45,7 +45,7 @@ API_PORT = 8001
 S3_PORT = 9001
 CLUSTER_PORT = 7001
 
-READ_ODDS = 0.3
+COLD_CACHE_ODDS = 0.3
 """Fraction of machines whose store does not fit into the page cache."""
 
 
@@ -58,7 +58,7 @@ class Host:
 
     drive: SimulatedDrive
 
-    wall: WallClock
+    wall_clock: WallClock
 
     config: Config
 
@@ -66,7 +66,7 @@ class Host:
     reactor: Reactor | None = None
     """The node's reactor, or None while the node is down."""
 
-    starts: int = 0
+    start_count: int = 0
 
     data_folder: MemoryFolder = attrs.field(factory=MemoryFolder)
     """The operator's marker files in the data directory."""
@@ -91,7 +91,7 @@ class World:
         write: Callable[[str], object] | None = None,
         traced: bool = False,
         processes: Mapping[str, int] | None = None,
-        room: int = 1,
+        processes_max: int = 1,
         disks: Mapping[str, Sequence[int]] | None = None,
         chunk_bytes: int = 0,
     ) -> None:
@@ -108,50 +108,62 @@ class World:
         self.only_crashes_since: float | None = float("-inf")
         """When the last fault other than a crash or restart ended, or None while one is active."""
         hosts = [f"n{number}" for number in range(1, size + 1)]
-        self.counts = {host: (processes or {}).get(host, 1) for host in hosts}
+        self.process_counts = {host: (processes or {}).get(host, 1) for host in hosts}
         """The number of processes in the configuration of each host."""
         self.disks = {host: HostDisks() for host in hosts}
         """Each host's configured disks. If present, they override its process count."""
         for host, sizes in (disks or {}).items():
-            self.disks[host].listed = tuple(HostDisk(i, s, i) for i, s in enumerate(sizes) if s)
-        self.names = [member_name(h, i) for h in hosts for i in range(max(self.counts[h], room))]
+            self.disks[host].entries = tuple(HostDisk(i, s, i) for i, s in enumerate(sizes) if s)
+        self.names = [
+            member_name(h, i)
+            for h in hosts
+            for i in range(max(self.process_counts[h], processes_max))
+        ]
         """All possible node names, including spare machines."""
-        self._by_host = by_host(self.names)
-        self.members = tuple(n for host in hosts[: founders or size] for n in self.wanted_of(host))
+        self._by_host = members_by_host(self.names)
+        self.members = tuple(
+            n for host in hosts[: founders or size] for n in self.configured_members(host)
+        )
         """The members of the ring, as far as the simulator knows."""
-        self.changing = bool(founders)
+        self.has_ring_changes = bool(founders)
         """True if the ring may change during the run."""
         self.absent = dict.fromkeys(name for name in self.names if name not in self.members)
         """Nodes that do not belong to the cluster, because they have not joined yet or have
         left."""
-        self.since = dict.fromkeys(self.members, float("-inf"))
+        self.member_since = dict.fromkeys(self.members, float("-inf"))
         """Virtual time at which each member first started as a member."""
         for name in self.names:
-            self.hosts[name] = self._host(name, hosts.index(host_of(name)) + 1)
+            self.hosts[name] = self._make_host(name, hosts.index(host_of(name)) + 1)
 
     # The machines.
 
-    def _host(self, name: str, number: int) -> Host:
+    def _make_host(self, name: str, number: int) -> Host:
         subnet = 0 if is_first(name) else 100 + index_of(name)
         ip = f"10.{subnet}.{number // 250}.{number % 250 + 1}"
-        machine = self.network.machine(name, ip)
-        has_cold_cache = Random(f"{self.seed}:memory:{name}").random() < READ_ODDS
+        machine = self.network.add_machine(name, ip)
+        has_cold_cache = Random(f"{self.seed}:memory:{name}").random() < COLD_CACHE_ODDS
         drive = SimulatedDrive(
-            Threads(machine), Random(f"{self.seed}:disk:{name}"), is_read=has_cold_cache
+            ThreadScheduler(machine),
+            Random(f"{self.seed}:disk:{name}"),
+            has_cold_cache=has_cold_cache,
         )
         # Real clocks are a little wrong even if they are synchronized.
         clock_offset_s = Random(f"{self.seed}:clock:{host_of(name)}").uniform(-0.05, 0.05)
         return Host(
-            name, machine, drive, WallClock(self.schedule, clock_offset_s), self._config(name, ip)
+            name,
+            machine,
+            drive,
+            WallClock(self.schedule, clock_offset_s),
+            self._make_config(name, ip),
         )
 
-    def _config(self, name: str, ip: str, weight: float = 1.0) -> Config:
+    def _make_config(self, name: str, ip: str, weight: float = 1.0) -> Config:
         # These are the addresses of the first two machines.
         seeds = ["10.0.0.2", "10.0.0.3"][: self._founders]
         host = host_of(name)
         if not is_first(name):
             seeds = [self.hosts[host].machine.ip]
-        elif self.changing and self.hosts:
+        elif self.has_ring_changes and self.hosts:
             primaries = [
                 member for member in self.members if member in self.hosts and is_first(member)
             ]
@@ -165,11 +177,13 @@ class World:
         sections["listen"] = {name: f"{ip}:{port}" for name, port in ports.items()}
         # Other machines can reach every simulated node.
         config = build({"access": "open", **sections})
-        return replace(config, node=replace(config.node, name=name, processes=self.counts[host]))
+        return replace(
+            config, node=replace(config.node, name=name, processes=self.process_counts[host])
+        )
 
     def client_machine(self, name: str, number: int) -> Machine:
         """Add a machine for a client. `number` determines its address."""
-        return self.network.machine(name, f"10.1.0.{number}")
+        return self.network.add_machine(name, f"10.1.0.{number}")
 
     def address(self, name: str, port: int = API_PORT) -> tuple[str, int]:
         return self.hosts[name].machine.ip, port
@@ -178,24 +192,24 @@ class World:
         """Return the names of all possible processes of a host, including unused ones."""
         return self._by_host[host]
 
-    def wanted_of(self, host: str) -> tuple[str, ...]:
+    def configured_members(self, host: str) -> tuple[str, ...]:
         """Return the member names that a host's configuration specifies."""
-        if disks := self.disks[host].listed:
+        if disks := self.disks[host].entries:
             indexes = {0, *(disk.index for disk in disks if disk.state == "stays")}
             return tuple(member_name(host, index) for index in sorted(indexes))
-        return self._by_host[host][: self.counts[host]]
+        return self._by_host[host][: self.process_counts[host]]
 
-    def present(self) -> list[str]:
+    def present_nodes(self) -> list[str]:
         """Return the names of the nodes that belong to the cluster, running or not."""
         return [name for name in self.names if name not in self.absent]
 
-    def reweigh(self, name: str, weight: float) -> None:
+    def set_weight(self, name: str, weight: float) -> None:
         """Change the weight in a node's configuration. It takes effect when the node starts
         again."""
         host = self.hosts[name]
-        host.config = self._config(name, host.machine.ip, weight)
+        host.config = self._make_config(name, host.machine.ip, weight)
 
-    def present_of(self, host: str) -> list[str]:
+    def present_processes(self, host: str) -> list[str]:
         """Return the processes of a host that belong to the cluster, running or not."""
         return [name for name in self._by_host[host] if name not in self.absent]
 
@@ -203,8 +217,8 @@ class World:
         """Add a node to the cluster with an empty disk, without starting it."""
         self.hosts[name].drive.wipe()
         self.absent.pop(name)
-        self.since[name] = self.schedule.now
-        self.reweigh(name, weight)
+        self.member_since[name] = self.schedule.now
+        self.set_weight(name, weight)
 
     # The nodes.
 
@@ -214,44 +228,44 @@ class World:
         assert host.node is None, f"{name} is running"
         if not host.machine.up:
             self.network.power_on(host.machine)
-        host.starts += 1
+        host.start_count += 1
         host.reactor = Reactor(host.machine)
-        rng = Random(f"{self.seed}:node:{name}:{host.starts}")
-        if self.changing and self.elapsed():
+        rng = Random(f"{self.seed}:node:{name}:{host.start_count}")
+        if self.has_ring_changes and self.elapsed():
             # Regenerate the configuration with the current members as seeds, as an operator would.
-            self.reweigh(name, host.config.node.weight)
+            self.set_weight(name, host.config.node.weight)
         preparation = Preparation(host.config)
         env = Environment(
             reactor=host.reactor,
             rng=rng,
             random_bytes=rng.randbytes,
-            wall_clock=host.wall,
+            wall_clock=host.wall_clock,
             open_disk=host.drive.open,
             disks=self.disks[host_of(name)],
             data_folder=host.data_folder,
         )
         node = OpenNode(preparation, env)
         # A node that has left the cluster ends its process.
-        node.on_left = partial(self.schedule.callLater, 0.0, self._left, name, node)
-        self.trace.add(name, f"starts ({host.starts})")
+        node.on_left = partial(self.schedule.callLater, 0.0, self._stop_departed, name, node)
+        self.trace.add(name, f"starts ({host.start_count})")
         host.node = node
-        current[0] = name
+        current_machine[0] = name
         try:
             node.startService()
         except SystemExit as error:
             self.trace.add(name, f"does not start: {error}")
             host.drive.kill()
-            self._end(host)
+            self._end_process(host)
             return False
         finally:
-            current[0] = ""
+            current_machine[0] = ""
         if self._chunk_bytes:
             bodies = node.coordinator.bodies
             bodies.inline_max = self._chunk_bytes - 1
             bodies.chunk_bytes = self._chunk_bytes
         return True
 
-    def _left(self, name: str, node: OpenNode) -> None:
+    def _stop_departed(self, name: str, node: OpenNode) -> None:
         if self.hosts[name].node is node and node.running:
             self.stop(name)
 
@@ -267,7 +281,7 @@ class World:
 
         def end_process(result: object) -> object:
             if host.node is node:
-                self._end(host)
+                self._end_process(host)
             return result
 
         def stop() -> None:
@@ -275,7 +289,7 @@ class World:
 
         stopped: Deferred[None] = Deferred()
         assert host.reactor is not None
-        host.reactor.soon(stop)
+        host.reactor.call_soon(stop)
         return stopped
 
     def kill(self, name: str) -> None:
@@ -283,29 +297,29 @@ class World:
         self.trace.add(name, "is killed")
         host = self.hosts[name]
         host.drive.kill()
-        self._end(host)
+        self._end_process(host)
 
     def cut_power(self, name: str) -> None:
         self.trace.add(name, "loses power")
         host = self.hosts[name]
         host.machine.up = False
         host.drive.crash()
-        self._end(host)
+        self._end_process(host)
 
-    def _end(self, host: Host) -> None:
+    def _end_process(self, host: Host) -> None:
         """End a node's process. If the machine has power, its kernel closes the open
         connections."""
         machine = host.machine
         assert host.reactor is not None
         host.reactor.end()
         host.node = host.reactor = None
-        for endpoint in list(machine.ends):
+        for endpoint in list(machine.endpoints):
             if machine.up:
-                endpoint.out.send(FIN)
+                endpoint.outbound.send_flag(FIN)
             else:
                 # Without power, only data already in flight is delivered.
-                endpoint.out.abandon()
-            endpoint.vanish()
+                endpoint.outbound.abandon()
+            endpoint.discard()
         machine.end_process()
 
     def running(self) -> list[str]:

@@ -19,7 +19,7 @@ from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.rules.entries import Right, RightName
 from dynamo.features.access.rules.signature_v4 import presign_query
 from dynamo.features.encryption.sealing_keys import SealingKeys
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes, Site, site
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
@@ -212,7 +212,7 @@ class Alone:
     def may_be_stale(self) -> bool:
         return False
 
-    def may_lack_metadata(self) -> bool:
+    def may_have_missed_metadata(self) -> bool:
         return self.may_be_stale()
 
 
@@ -245,10 +245,10 @@ class LocalBuckets(BucketCoordinator):
         self.table.merge([self.elsewhere[name]])
         return self.elsewhere[name]
 
-    async def latest(self, name: str) -> Bucket:
+    async def read_latest(self, name: str) -> Bucket:
         return self.table.get(name)
 
-    async def make(  # type: ignore[override]
+    async def create_or_update(  # type: ignore[override]
         self, name: str, properties: BucketProperties, *, change: bool, **options: Any
     ) -> BucketClaimReply:
         self._changes_made += 1
@@ -279,7 +279,9 @@ def all_routes() -> ApiRoutes:
     for api in APIS:
         for rule in api.app.url_map.iter_rules():  # type: ignore[attr-defined]
             methods = sorted(set(rule.methods or ()) - {"HEAD"})
-            described = wraps(api.app.endpoints[rule.endpoint])(lambda *_, **__: Answer(200, []))
+            described = wraps(api.app.endpoints[rule.endpoint])(
+                lambda *_, **__: HttpResponse(200, [])
+            )
             app.route(rule.rule, methods=methods, endpoint=f"{rule.rule} {methods}")(described)
     return app
 
@@ -305,7 +307,7 @@ class Node:
             coordinator=NoFiles(),  # type: ignore[arg-type]
         )
         for name in ("b", "else"):
-            self.run(self.buckets.make(name, BucketProperties(), change=False))
+            self.run(self.buckets.create_or_update(name, BucketProperties(), change=False))
         self.held = self._make_keys()
         self.client = self.serve(self.gate)
 
@@ -404,7 +406,7 @@ def test_a_public_bucket_can_be_read_by_anybody() -> None:
     node = Node()
     for public, listed in (("read", 403), ("list", 200)):
         properties = BucketProperties(public=public)  # type: ignore[arg-type]
-        node.run(node.buckets.make("b", properties, change=True))
+        node.run(node.buckets.create_or_update("b", properties, change=True))
         assert node.ask("nobody", "GET", "/v1/buckets/b/objects/k") == 200
         for end in ("", "/", "/?prefix=k"):
             assert node.ask("nobody", "GET", f"/v1/buckets/b/objects{end}") == listed
@@ -483,7 +485,7 @@ def test_a_request_has_at_most_64_parameters() -> None:
 def test_a_bucket_made_again_gives_no_old_permissions() -> None:
     node = Node()
     node.run(node.buckets.delete("b"))
-    node.run(node.buckets.make("b", BucketProperties(), change=False))
+    node.run(node.buckets.create_or_update("b", BucketProperties(), change=False))
     assert node.ask("owner", "GET", "/v1/buckets/b/objects/k") == 403
 
 

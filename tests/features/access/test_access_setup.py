@@ -13,8 +13,8 @@ from twisted.logger import LogEvent, formatEvent
 
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.features.access.keys import token_digest
-from dynamo.features.access.rules.entries import FIRST
-from dynamo.features.access.setup import LATER_S, AccessSetup
+from dynamo.features.access.rules.entries import FIRST_KEY_ENTRY
+from dynamo.features.access.setup import RECHECK_S, AccessSetup
 from dynamo.features.access.token_delivery import deliver_token
 from dynamo.kernel.model.formats.entries import ADMIN
 from tests.support.cluster import GossipCluster, TestCluster
@@ -40,7 +40,7 @@ def test_enabling_key_auth_creates_one_admin_token(tmp_path: Path) -> None:
     """Each node offers one, and a single one is used."""
     cluster = S3Cluster(2, access="keys").cluster
     setups = offer_tokens(cluster, tmp_path)
-    cluster.pass_time(LATER_S + 1)
+    cluster.pass_time(RECHECK_S + 1)
     (file,) = tmp_path.glob("*/secrets/*")
     token = file.read_text().strip()
     assert token == f"the token of {file.parts[-3]}"
@@ -67,7 +67,7 @@ def test_node_withdraws_its_admin_token_if_another_one_wins(tmp_path: Path) -> N
     """Two nodes gave one at the same moment, and both have shown it."""
     cluster = S3Cluster(2, access="keys").cluster
     offer_tokens(cluster, tmp_path)
-    cluster.pass_time(LATER_S + 1)
+    cluster.pass_time(RECHECK_S + 1)
     assert len(list(tmp_path.glob("*/secrets/*"))) == 1
     given = cluster.nodes["n1"].buckets.get(ADMIN)
     properties = msgspec.structs.replace(given.properties, entry=token_digest("another"))
@@ -75,7 +75,7 @@ def test_node_withdraws_its_admin_token_if_another_one_wins(tmp_path: Path) -> N
     with hearing_lines("is no longer valid") as lines:
         for node in cluster.nodes.values():
             cluster.wait(node.buckets.merge([other]))
-        cluster.pass_time(LATER_S + 1)
+        cluster.pass_time(RECHECK_S + 1)
     assert len(lines) == 1
     assert list(tmp_path.glob("*/secrets/*")) == []
 
@@ -113,7 +113,7 @@ def test_the_first_key_is_shown_though_the_first_attempt_to_make_it_failed(is_na
         assert lines == []
         cluster.link("n1", "n2").deaf = False
         cluster.heal()
-        cluster.pass_time(LATER_S)
+        cluster.pass_time(RECHECK_S)
     first = cluster.nodes["n1"].access_setup.keys.table.first_key
     assert [first in line for line in lines] == [True]
 
@@ -124,12 +124,12 @@ def test_node_reports_if_its_first_key_lost_the_race() -> None:
         cluster = S3Cluster(2, access="keys").cluster
         cluster.pass_time(1)
         node = cluster.nodes["n1"]
-        shown = node.buckets.get(FIRST)
+        shown = node.buckets.get(FIRST_KEY_ENTRY)
         properties = msgspec.structs.replace(shown.properties, entry=b"DKOTHER")
         other = msgspec.structs.replace(shown, made=shown.made + 1, properties=properties)
         for each in cluster.nodes.values():
             cluster.wait(each.buckets.merge([other]))
-        cluster.pass_time(LATER_S)
+        cluster.pass_time(RECHECK_S)
     told, corrected = lines
     assert shown.properties.entry.decode() in told
     assert "The first access key of the cluster is DKOTHER" in corrected
@@ -142,9 +142,9 @@ def give_folder(cluster: TestCluster, name: str, folder: Path) -> Path:
     place = SecretFolder(folder / name)
     token = str(place.read("admin") or "")
     preparation = attrs.evolve(before.preparation, folder=place, shared_admin_token=token)
-    AccessSetup(preparation, before.keys, before.view, before.clock, asks_for_keys=True).start()
-    place.where.mkdir(parents=True, exist_ok=True)
-    return place.where / "admin"
+    AccessSetup(preparation, before.keys, before.view, before.clock, requires_keys=True).start()
+    place.path.mkdir(parents=True, exist_ok=True)
+    return place.path / "admin"
 
 
 def test_token_set_on_any_node_applies_immediately_and_is_never_reverted(
@@ -173,6 +173,6 @@ def test_a_new_token_replaces_the_file_only_on_nodes_that_have_one(tmp_path: Pat
     cluster.run(sender.keys.set_admin_token("the token after the rotation"))
     for token in ("the token after the rotation", "an older token that arrives late"):
         cluster.run(deliver_token(sender.view, sender.clock, token))
-    cluster.pass_time(LATER_S + 1)
+    cluster.pass_time(RECHECK_S + 1)
     found = [SecretFolder(tmp_path / name).read("admin") for name in ("n1", "n2")]
     assert found == ["the token after the rotation", None]

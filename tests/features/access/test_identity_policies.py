@@ -17,11 +17,11 @@ import pytest
 
 import dynamo.features
 from dynamo.features.access.rules.entries import KeyPolicy, StoredKey, decode_key, encode_key
-from dynamo.features.access.rules.identity_policy import evaluate
+from dynamo.features.access.rules.identity_policy import evaluate_key_policy
 from dynamo.features.access.rules.signature_v2 import sign_v2
 from dynamo.features.access.rules.statements import PolicyRequest
 from dynamo.features.s3.operations import Operations, S3Operation
-from dynamo.features.webhooks.s3_operations import Notifications
+from dynamo.features.webhooks.s3_operations import NotificationOperations
 from tests.features.access.policies import allow, deny, document
 from tests.support.cluster import API_PORT, S3_PORT
 from tests.support.routes import find_apis
@@ -121,7 +121,7 @@ def api_requests() -> list[str]:
 
 def s3_operations() -> list[S3Operation]:
     unused: Any = None
-    found: list[S3Operation] = [*Notifications(unused, unused).operations]
+    found: list[S3Operation] = [*NotificationOperations(unused, unused).operations]
     for module in walk_packages(dynamo.features.__path__, "dynamo.features."):
         for each in vars(import_module(module.name)).values():
             found += each if isinstance(each, Operations) else ()
@@ -323,7 +323,7 @@ def test_a_concurrent_rotation_and_policy_change_both_take_effect() -> None:
 def test_a_permission_for_a_whole_prefix(statements: Any, is_allowed: bool) -> None:
     policy = KeyPolicy((("", json.dumps(document(*statements))),))
     question = PolicyRequest("app", "GetObject", "box/in/", lambda _: (), "all")
-    assert (evaluate(policy, question).verdict == "allow") == is_allowed
+    assert (evaluate_key_policy(policy, question).verdict == "allow") == is_allowed
 
 
 @pytest.mark.parametrize("restriction", [{"policy": KeyPolicy(())}, {"is_disabled": True}])

@@ -32,7 +32,7 @@ class SlowClient(Protocol):
         self._head = "\r\n".join((*lines, "Transfer-Encoding: chunked", "", "")).encode()
         factory = ClientFactory()
         factory.noisy, factory.protocol = False, lambda: self  # type: ignore[assignment]
-        reactor = Reactor(s3.cluster.network.machine(f"{token} {head}", LOOPBACK))
+        reactor = Reactor(s3.cluster.network.add_machine(f"{token} {head}", LOOPBACK))
         reactor.connectTCP(s3.cluster.nodes["n1"].machine.ip, port, factory)
         s3.cluster.pass_time(1)
 

@@ -127,7 +127,7 @@ def test_a_statement_that_cannot_match_gives_a_warning(change, words):
 )
 def test_a_condition_that_matches_other_clients_than_before(condition, is_corrected, is_public):
     policy = parse(Principal="*", Condition=condition)
-    assert bool(list_corrections(policy, is_of_bucket=True)) == is_corrected
+    assert bool(list_corrections(policy, is_bucket_policy=True)) == is_corrected
     assert policy.is_public == is_public
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred
 
-from dynamo.http.errors import Answer
-from dynamo.http.gate import NoAdminRoutes
+from dynamo.http.errors import HttpResponse
+from dynamo.http.gate import NoAdminGate
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.site import ApiRoutes, site
@@ -19,7 +19,7 @@ def test_operators_may_have_a_port_of_their_own() -> None:
     """The port for clients then refuses them, also if clients need no key."""
     node = Node()
     for gate in (None, node.gate):
-        node.client = node.serve(NoAdminRoutes(gate))
+        node.client = node.serve(NoAdminGate(gate))
         for path in ("/v1/cluster", "/metrics", "/v1/keys"):
             assert node.ask("admin", "GET", path) == 403
         assert node.ask("owner", "GET", FILE) == 200
@@ -30,11 +30,11 @@ def test_the_clients_of_one_key_cannot_use_up_all_connections() -> None:
     """Their idle connections make room. Others are not affected."""
     node = Node()
     app = ApiRoutes()
-    waiting: list[Deferred[Answer]] = []
+    waiting: list[Deferred[HttpResponse]] = []
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["GET"])
-    @describe("Files", needs="read", answers={})
-    def wait(request: Request, **_: str) -> Deferred[Answer]:
+    @describe("Files", needs="read", responses={})
+    def wait(request: Request, **_: str) -> Deferred[HttpResponse]:
         waiting.append(Deferred())
         return waiting[-1]
 
@@ -62,7 +62,7 @@ def test_the_clients_of_one_key_cannot_use_up_all_connections() -> None:
     assert b" 503 " in third.wire.value()
     other = ask("read")
     assert (len(waiting), other.wire.value()) == (3, b"")
-    waiting[0].callback(Answer(200, []))
+    waiting[0].callback(HttpResponse(200, []))
     assert b" 200 " in first.wire.value()
     fourth = ask("owner")
     assert (len(waiting), fourth.wire.value()) == (4, b"")

@@ -31,7 +31,7 @@ def line(
 def is_valid(request: RequestLine, now: float = NOW, secret: str = SECRET) -> bool:
     signature = read_signature_v2(request, now)
     assert signature is not None
-    return signature.is_made_with(secret, request)
+    return signature.is_signed_with(secret, request)
 
 
 @pytest.mark.parametrize(

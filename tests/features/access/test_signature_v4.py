@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from dynamo.errors import AccessDenied
 from dynamo.features.access.rules.signature_v4 import (
-    EMPTY,
+    EMPTY_SHA256,
     RequestLine,
     presign_query,
     read_signature,
@@ -25,7 +25,7 @@ SCOPE = b"AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request"
 def signed(method: bytes, path: bytes, query: bytes, value: bytes, **more: bytes) -> RequestLine:
     fields = {
         b"host": b"examplebucket.s3.amazonaws.com",
-        b"x-amz-content-sha256": EMPTY,
+        b"x-amz-content-sha256": EMPTY_SHA256,
         b"x-amz-date": b"20130524T000000Z",
         **{name.replace("_", "-").encode(): text for name, text in more.items()},
     }
@@ -41,7 +41,7 @@ def signed(method: bytes, path: bytes, query: bytes, value: bytes, **more: bytes
 def is_valid(line: RequestLine, secret: str = SECRET, now: float = NOW) -> bool:
     signature = read_signature(line, now)
     assert signature is not None
-    return signature.is_made_with(secret, line)
+    return signature.is_signed_with(secret, line)
 
 
 @pytest.mark.parametrize(

@@ -130,7 +130,7 @@ def test_an_erasure_coded_file_without_fragments_is_named(store, tmp_path, is_pu
     records = store.cluster.nodes["n2"].records
     bucket_id = records.buckets.get(BUCKET).bucket_id
     ids = [version.id for version in records.read(bucket_id, b"coded").versions]
-    encode = partial(mark_coded, bucket_id=bucket_id, key=b"coded", ids=ids)
+    encode = partial(mark_coded, bucket_id=bucket_id, key=b"coded", version_ids=ids)
     store.cluster.wait(records.submit(encode, frees_space=True))
     set_all_aside(store.cluster, "n2")
     if is_purged:
@@ -141,7 +141,7 @@ def test_an_erasure_coded_file_without_fragments_is_named(store, tmp_path, is_pu
 
 
 def test_the_notice_stays_until_the_files_are_discarded(store, monkeypatch) -> None:
-    monkeypatch.setattr(set_aside, "DISCARDED_AT_ONCE", 1)
+    monkeypatch.setattr(set_aside, "DISCARD_BATCH_ROWS", 1)
     monkeypatch.setattr(service, "DISCARD_S", 0)
     store.put("large", LARGE)
     set_all_aside(store.cluster, "n2")

@@ -28,7 +28,7 @@ from tests.support.sites import Site
 def _own_folder(tmp_path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("DYNAMO_BACKUP_PASSPHRASE", "open sesame")
-    monkeypatch.setattr(cipher, "COST", 4)
+    monkeypatch.setattr(cipher, "SCRYPT_COST", 4)
     monkeypatch.setattr("os.fsync", lambda handle: None)
 
 
@@ -77,7 +77,9 @@ class _Line(NodeClient):
         super().__init__(NodeList("http://n1", None), operator.timing)
         self._operator = operator
 
-    def exchange(self, method, target, headers, read, blocks=None, *, repeat=True, is_new=False):
+    def exchange(
+        self, method, target, headers, read, blocks=None, *, repeat=True, is_new_key=False
+    ):
         operator, route = self._operator, target.rpartition("/")[2]
         body = b"".join(blocks()) if blocks else b""
         with operator.lock:

@@ -93,7 +93,7 @@ def test_a_file_that_stays_unreadable_is_reported_and_fails_the_restore(old, mon
     old.s3.put("film", BODY)
     old.run("make dir")
     corrupt_chunks(*old.s3.cluster.up)
-    monkeypatch.setattr(RestoreTarget, "_write", write_nothing)
+    monkeypatch.setattr(RestoreTarget, "_write_version", write_nothing)
     assert "film: The cluster still cannot read it" in old.run("restore dir", 1).stderr
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from dynamo.client.failure import TRY_LATER
+from dynamo.client.failure import EXIT_TEMPFAIL
 from dynamo.features.backup import table_reader
 from dynamo.features.backup.engine.repository import BackupRepository
 from dynamo.features.backup.rules.manifest import Catalog
@@ -94,14 +94,14 @@ def test_pruning_keeps_the_segments_and_a_lost_one_is_reported_and_saved_again(
     aged, monkeypatch
 ) -> None:
     files = []
-    put = BackupRepository.put
+    put = BackupRepository.put_blob
 
     def note_file(folder, data):
         piece = put(folder, data)
-        files.extend([folder.file_of(piece)] * (b"ci-000007" in data))
+        files.extend([folder.blob_name(piece)] * (b"ci-000007" in data))
         return piece
 
-    monkeypatch.setattr(BackupRepository, "put", note_file)
+    monkeypatch.setattr(BackupRepository, "put_blob", note_file)
     aged.snapshot()
     aged.s3.cluster.pass_time(5)
     aged.snapshot()
@@ -120,7 +120,7 @@ def test_no_segment_is_saved_without_a_state_whose_row_is_corrupt(aged) -> None:
     row = b"\0key/ci-000007"
     intact = rows.values[row]
     rows.set(row, intact[:-1])
-    aged.run("make dir", TRY_LATER)
+    aged.run("make dir", EXIT_TEMPFAIL)
     rows.set(row, intact)
     aged.snapshot()
     new = Secured(aged)

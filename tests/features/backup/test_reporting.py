@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from dynamo.client.failure import Failure
-from dynamo.features.backup.commands.arguments import ask_passphrase
-from dynamo.features.backup.rules.cipher import COST
+from dynamo.features.backup.commands.arguments import read_passphrase
+from dynamo.features.backup.rules.cipher import SCRYPT_COST
 from dynamo.features.backup.status_line import describe_last_backup
 from tests.features.backup.conftest import Operator
 from tests.features.backup.test_create import LARGE, pass_days, pieces
@@ -95,10 +95,10 @@ def test_a_weak_passphrase_is_rejected_only_at_the_prompt_for_a_new_backup(old, 
     monkeypatch.delenv("DYNAMO_BACKUP_PASSPHRASE")
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
     monkeypatch.setattr("click.prompt", lambda *_, **__: weak)
-    assert ask_passphrase(is_new=False) == weak
+    assert read_passphrase(is_new=False) == weak
     with pytest.raises(Failure, match="too weak"):
-        ask_passphrase(is_new=True)
+        read_passphrase(is_new=True)
 
 
 def test_the_scrypt_cost_meets_owasp_and_release_0_4_can_read_it():
-    assert 17 <= COST <= 20
+    assert 17 <= SCRYPT_COST <= 20

@@ -27,7 +27,7 @@ def start(cluster: GossipCluster, *names: str) -> None:
     nodes = [cluster.start(name, "n1", **SETTINGS) for name in names]
 
     def are_ready() -> bool:
-        ready = [node for node in nodes if node.self_check.why_not_ready() is None]
+        ready = [node for node in nodes if node.self_check.readiness_problem() is None]
         assert all(n.buckets.get(b).exists for n in ready for b in ("photos", "logs"))
         return len(ready) == len(nodes)
 
@@ -103,7 +103,7 @@ def test_a_former_bootstrap_key_is_reported_until_it_is_rotated() -> None:
 def test_a_name_with_a_colon_is_created_with_a_warning(tmp_path) -> None:
     cluster = GossipCluster(serves=True)
     node = cluster.start("n1", "n1", bootstrap={"buckets": ["photos:public"]})
-    cluster.until(lambda: node.self_check.why_not_ready() is None, "it is ready")
+    cluster.until(lambda: node.self_check.readiness_problem() is None, "it is ready")
     assert node.buckets.get("photos:public").exists
     assert "NAME:POLICY" in configure(tmp_path, BUCKETS="photos:public").doubts[0]
 

@@ -26,7 +26,7 @@ from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES
 from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.wire.peer_messages import Scan
 from dynamo.node.messages import PEER_MESSAGES
-from dynamo.rest.conditional_requests import write_condition
+from dynamo.rest.conditional_requests import build_condition
 from dynamo.sim.oracle.linearizability import ABSENT, ClientCall, find_contradiction
 from dynamo.sim.world.history import etag_of
 from tests.kernel.rebalance.test_disk_recovery import refill
@@ -63,7 +63,7 @@ class GatedPeer(FarPeer):
         api = PeerApi(
             there.local, Loner(), None, None, PEER_MESSAGES, there.tombstone_responder.fences
         )
-        why = api._why_not(origin, {type(op)})
+        why = api._rejection_reason(origin, {type(op)})
         if not why and (answer.called or not self._here.alive):
             there.local.call(op).addErrback(lambda failure: failure.trap(DynamoError))
         elif not why:
@@ -178,7 +178,7 @@ class Stage:
             self._calls[f"{name}, try {len(self._calls)}"] = earlier
         if request.needs is not None:
             etag = f'"{etag_of(request.needs.encode())}"'
-            more["condition"] = write_condition(*((etag, None) if request.needs else (None, "*")))
+            more["condition"] = build_condition(*((etag, None) if request.needs else (None, "*")))
         if request.needs is not None or name in self._repeatable:
             write = name.encode().ljust(IDEMPOTENT_ID_BYTES)
             more["attempt"] = Attempt(write, first=is_first, is_retry=not is_first)

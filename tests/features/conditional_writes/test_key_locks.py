@@ -10,7 +10,7 @@ FILE = (b"bucket", b"key")
 
 def hold(locks, log, name, until=None):
     async def work():
-        async with locks.of(FILE):
+        async with locks.lock_for(FILE):
             log.append(name)
             if until is not None:
                 await until
@@ -41,7 +41,7 @@ def test_cancelled_waiter_does_not_block_the_next():
 
 def test_discarded_lock_holder_wakes_no_waiter():
     async def work():
-        async with locks.of(FILE):
+        async with locks.lock_for(FILE):
             await Deferred()
 
     locks, log, holder = KeyLocks(), [], work()

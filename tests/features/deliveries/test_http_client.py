@@ -11,10 +11,10 @@ from treq.client import HTTPClient
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import CancelledError, Deferred
 
-from dynamo.features.deliveries.http_client.client import ANSWER_BYTES_MAX, TIMEOUT_S, HttpClients
+from dynamo.features.deliveries.http_client.client import RESPONSE_BYTES_MAX, TIMEOUT_S, HttpClients
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.addresses import can_reach, read_ip
-from dynamo.sim.world.reactor import MachineNames
+from dynamo.sim.world.reactor import MachineResolver
 from dynamo.text.urls import parse_url
 from tests.support.cluster import GossipCluster, body_of
 from tests.support.receiver import IP, PORT, URL, Receiver
@@ -96,8 +96,8 @@ def test_endless_body_is_truncated_and_its_status_is_used(scene: Scene, piece, e
     answer = scene.ask()
     assert (answer.status, answer.is_cut) == (200, True)
     scene.time.until(lambda: not scene.receiver.open, "the connection is closed", 2)
-    assert len(answer.body) <= ANSWER_BYTES_MAX
-    assert sum(sent) < 4 * ANSWER_BYTES_MAX
+    assert len(answer.body) <= RESPONSE_BYTES_MAX
+    assert sum(sent) < 4 * RESPONSE_BYTES_MAX
 
 
 def test_a_long_body_is_read_only_as_fast_as_the_target_takes_it(scene: Scene) -> None:
@@ -209,7 +209,7 @@ def test_a_port_of_the_cluster_is_not_called_by_any_name(scene: Scene, own, host
 
 def test_a_name_server_that_hangs_is_asked_once(scene: Scene, monkeypatch) -> None:
     asked = []
-    monkeypatch.setattr(MachineNames, "resolveHostName", lambda *a: asked.append(a))
+    monkeypatch.setattr(MachineResolver, "resolveHostName", lambda *a: asked.append(a))
     scene.client = scene.http.make_client(f"http://receiver:{PORT}/")
     for _ in range(3):
         with pytest.raises(DeliveryFailed, match="cannot be resolved"):

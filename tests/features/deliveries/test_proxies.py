@@ -26,7 +26,7 @@ class Scene:
         self.receiver = Receiver(self.time.network)
         secure, self.ca = with_tls(self.receiver, "far.example", self.receiver.reactor)
         self.receiver.reactor.listenTCP(443, secure)
-        reactor = Reactor(self.time.network.machine("proxy", "10.0.3.1"))
+        reactor = Reactor(self.time.network.add_machine("proxy", "10.0.3.1"))
         self.proxy = ProxyServer(reactor, (IP, 443 if scheme == "https" else PORT))
         reactor.listenTCP(3128, self.proxy)
         proxies = Proxies.read({f"{scheme}_proxy": proxy})

@@ -9,7 +9,7 @@ import pytest
 from dynamo.config import Config, build
 from dynamo.features.disks import folders
 from dynamo.features.disks.rules.changes import RESERVED_BYTES
-from dynamo.features.disks.start import FoundDisks, find_disks
+from dynamo.features.disks.start import StartupDisks, find_disks
 from dynamo.kernel.wire.node_info import DiskSpace
 
 GB = 10**9
@@ -46,10 +46,10 @@ class Machine:
         values = {"node": node, "listen": listen, "cluster": {"seeds": list(seeds)}}
         return build(values, base=self.root)
 
-    def start(self, *names: str, seeds: tuple[str, ...] = ()) -> FoundDisks:
+    def start(self, *names: str, seeds: tuple[str, ...] = ()) -> StartupDisks:
         """Find the disks as a start does, and leave stores behind as a run does."""
         found = find_disks(self.configure(*names, seeds=seeds))
-        labelled = (Path(folder) for folder, seen in found.seen.items() if seen.label)
+        labelled = (Path(folder) for folder, seen in found.probes.items() if seen.label)
         for folder in (self.data_dir, *labelled):
             (folder / "store").mkdir(exist_ok=True)
         return found
@@ -60,7 +60,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     made = Machine(tmp_path)
     monkeypatch.setattr(folders, "disk_space", made.space)
     monkeypatch.setattr(
-        folders, "probe_in_thread", lambda path, tell, **_: tell(folders.look_at(path))
+        folders, "probe_in_thread", lambda path, tell, **_: tell(folders.probe_folder(path))
     )
     monkeypatch.setattr(folders, "FSTAB", str(tmp_path / "fstab"))
     return made

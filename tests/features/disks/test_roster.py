@@ -16,12 +16,12 @@ from twisted.internet.task import Clock
 from dynamo.features.disks import folders
 from dynamo.features.disks.roster import UNRESPONSIVE_POLLS, DiskRoster
 from dynamo.features.disks.rules.disk_list import DiskList
-from dynamo.features.multicore.child import Child
+from dynamo.features.multicore.child import WorkerProcess
 from dynamo.features.multicore.directories import mark_handed_over
 from dynamo.features.multicore.supervisor import HostSupervisor
 from dynamo.features.multicore.supervisor_messages import ProcessStatus
 from dynamo.kernel.ring.layout.host_disks import HostDisk
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from tests.features.disks.conftest import Machine
 
 
@@ -36,7 +36,7 @@ class Host:
         self._clock.callFromThread = lambda call, *arguments: call(*arguments)
         config, found = machine.configure("a", "b"), machine.start("a", "b")
         self.roster = DiskRoster(
-            config, found.listed or DiskList(), found.seen, self._clock, run_here
+            config, found.disk_list or DiskList(), found.probes, self._clock, run_inline
         )
         self.roster.start()
 
@@ -66,14 +66,14 @@ def host(machine: Machine) -> Host:
 
 
 def test_a_disk_has_a_process_while_it_is_mounted(machine: Machine, host: Host) -> None:
-    assert (host.roster.wanted(), host.roster.spare_entries()) == ({0, 1, 2}, {0})
+    assert (host.roster.desired_processes(), host.roster.standby_processes()) == ({0, 1, 2}, {0})
     away = machine.unmount("a")
     host.run()
-    assert host.roster.wanted() == {0, 2}
+    assert host.roster.desired_processes() == {0, 2}
     assert host.faults() == {1: "is not mounted, or has lost its files", 2: ""}
     away.rename(host.folder)
     host.run(running=(2,))
-    assert (host.roster.wanted(), host.faults()) == ({0, 1, 2}, {1: "", 2: ""})
+    assert (host.roster.desired_processes(), host.faults()) == ({0, 1, 2}, {1: "", 2: ""})
 
 
 def test_a_disk_that_hangs_is_reported_and_takes_one_thread(
@@ -87,9 +87,9 @@ def test_a_disk_that_hangs_is_reported_and_takes_one_thread(
     )
     host.run()
     assert (host.faults(), hanging) == ({1: "does not answer", 2: ""}, [host.folder])
-    assert host.roster.wanted() == {0, 1, 2}
+    assert host.roster.desired_processes() == {0, 1, 2}
     host.run(running=(2,))
-    assert host.roster.wanted() == {0, 2}
+    assert host.roster.desired_processes() == {0, 2}
 
 
 def test_a_disk_whose_process_stalls_is_reported(host: Host) -> None:
@@ -102,17 +102,17 @@ def test_a_disk_whose_process_stalls_is_reported(host: Host) -> None:
 
 
 def test_a_read_only_disk_is_released_when_it_is_out_of_the_ring(host: Host, monkeypatch) -> None:
-    look = folders.look_at
+    look = folders.probe_folder
     monkeypatch.setattr(
         folders,
-        "look_at",
+        "probe_folder",
         lambda path, **_: attrs.evolve(look(path), is_read_only=path == host.folder),
     )
     host.set_state("lost")
     host.run()
-    assert host.roster.wanted() == {0, 1, 2}, "it serves its files until they are copied"
+    assert host.roster.desired_processes() == {0, 1, 2}, "it serves its files until they are copied"
     host.run(ring=(2,))
-    assert host.roster.wanted() == {0, 2}
+    assert host.roster.desired_processes() == {0, 2}
     host.run(ring=(2,), running=(2,))
     assert host.faults() == {2: ""}
 
@@ -124,19 +124,19 @@ def test_a_disk_that_left_despite_read_errors_is_still_emptied(host: Host) -> No
     for left in (None, Mock()):
         failing = Mock(status=Mock(why_not_ready=Mock(code="disk_fails")), left=left)
         host.roster.observe({0: first, 1: failing})
-        assert 1 in host.roster.wanted()
+        assert 1 in host.roster.desired_processes()
     host.run(ring=(2,), running=(2,))
-    assert host.roster.wanted() == {0, 1, 2}
+    assert host.roster.desired_processes() == {0, 1, 2}
 
 
 def test_a_disk_that_leaves_is_listed_until_its_directory_is_empty(host: Host) -> None:
     host.set_state("leaves")
     host.run(running=(2,))
     host.run(ring=(2,), running=(2,))
-    assert host.roster.wanted() == {0, 1, 2}
+    assert host.roster.desired_processes() == {0, 1, 2}
     host.roster.on_emptied(1)
     host.run(ring=(2,), running=(2,))
-    assert (host.roster.wanted(), host.faults()) == ({0, 2}, {2: ""})
+    assert (host.roster.desired_processes(), host.faults()) == ({0, 2}, {2: ""})
     assert folders.LABEL not in os.listdir(host.folder)
 
 
@@ -148,15 +148,15 @@ def test_lost_disk_is_listed_until_removed_from_the_ring(machine: Machine, host:
     host.run(ring=(2,), running=(2,))
     away.rename(host.folder)
     host.run(ring=(2,), running=(2,))
-    assert (host.roster.wanted(), host.faults()) == ({0, 2}, {2: ""})
+    assert (host.roster.desired_processes(), host.faults()) == ({0, 2}, {2: ""})
     assert Path(host.folder, "store").exists()
 
 
 def test_dropped_disk_that_returns_does_not_wipe_another_directory(
     machine: Machine, host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Child, "spawn", lambda child, reactor, handles: None)
-    monkeypatch.setattr(Child, "order", lambda child, order: None)
+    monkeypatch.setattr(WorkerProcess, "spawn", lambda child, reactor, handles: None)
+    monkeypatch.setattr(WorkerProcess, "send_command", lambda child, order: None)
     mark_handed_over(Path(host.folder))
     hanging = list[tuple[Deferred[Any], Any]]()
 
@@ -182,4 +182,4 @@ def test_dropped_disk_that_returns_does_not_wipe_another_directory(
 def test_a_disk_of_which_only_the_ring_knows_is_reported_and_gets_no_process(host: Host) -> None:
     host.run(ring=(1, 2, 3))
     assert host.faults()[3] == "was not found in any folder of node.disks"
-    assert host.roster.wanted() == {0, 1, 2}
+    assert host.roster.desired_processes() == {0, 1, 2}

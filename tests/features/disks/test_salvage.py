@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from dynamo.errors import MissingChunks, Refused
-from dynamo.features.disks.salvage import BATCH, SalvageProgress, SalvageRequest
+from dynamo.errors import MissingChunks, OperationRefused
+from dynamo.features.disks.salvage import BATCH_SIZE, SalvageProgress, SalvageRequest
 from dynamo.features.multicore import directories
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from tests.features.erasure_coding.cluster import BODY, CodedCluster, content
@@ -84,7 +84,7 @@ def test_full_replica_recovers_a_file_that_was_erasure_coded_later(tmp_path) -> 
 def test_every_file_whose_only_record_is_on_the_disk_is_reported(tmp_path) -> None:
     cluster = CodedCluster(2, "", n=1)
     keys = [key for n in range(200) if cluster.ranking(key := f"k{n}")[0] == "n2"]
-    assert len(keys) > BATCH
+    assert len(keys) > BATCH_SIZE
     for key in keys:
         cluster.put("n2", key)
     copy_disk(cluster.nodes["n2"], tmp_path)
@@ -138,5 +138,5 @@ def test_emptying_a_disk_keeps_its_untransferred_chunks_for_a_salvage(
 
 @pytest.mark.parametrize(("name", "why"), [("", "is not a disk"), ("absent", "cannot be read")])
 def test_another_directory_is_rejected(tmp_path, name, why) -> None:
-    with pytest.raises(Refused, match=why):
+    with pytest.raises(OperationRefused, match=why):
         salvage(CodedCluster(1, ""), tmp_path / name)

@@ -15,18 +15,18 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 
 from dynamo.config.restart_request import is_restart_requested
-from dynamo.errors import BadRequest, Refused
+from dynamo.errors import BadRequest, OperationRefused
 from dynamo.features.disks import folders
 from dynamo.features.disks.command import describe_plan
 from dynamo.features.disks.rules.changes import RESERVED_BYTES
-from dynamo.features.disks.rules.disk_list import SILENT
+from dynamo.features.disks.rules.disk_list import TIMED_OUT_PROBE
 from dynamo.features.disks.service import DiskChange, DiskPlan, DiskService
 from dynamo.kernel.hosts import member_name
 from dynamo.kernel.ring.layout.host_disks import HostDisks
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.wire.node_info import DiskSpace
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from tests.features.disks.conftest import GB, Machine
 from tests.support.surveys import survey_of
 
@@ -46,7 +46,7 @@ def change(
     own = {member_name("n1", disk.index): disk for disk in disks}
     members = [RingMember(f"n{number + 1}") for number in range(others + 1)]
     members += [RingMember(name, size=disk.size, place=disk.place) for name, disk in own.items()]
-    layout = Layout().found_cluster(members, 1)
+    layout = Layout().bootstrap(members, 1)
     ring, statuses = Ring(members, 256, 3), []
     for name in set(layout.names()) - set(down):
         space = (
@@ -59,7 +59,7 @@ def change(
     view = Mock(layout=layout, ring=ring, members=lambda: statuses, copy_counts=lambda: {copies})
     view.name, view.refresh = "n1", lambda: succeed(None)
     reactor = Mock(callFromThread=lambda call, seen: call(seen))
-    env = Mock(reactor=reactor, in_thread=run_here, disks=HostDisks(tuple(disks)))
+    env = Mock(reactor=reactor, in_thread=run_inline, disks=HostDisks(tuple(disks)))
     redundancy = Mock(survey=lambda: succeed(survey_of(ring, down, copies)))
     service = DiskService(
         Mock(env=env, redundancy=redundancy, cluster=Mock(view=view)), machine.data_dir
@@ -106,16 +106,18 @@ def test_a_copy_does_not_replace_a_disk_that_is_slow_to_answer(
     shutil.copytree(small, copy, dirs_exist_ok=True)
     probe = DiskService._probe
     monkeypatch.setattr(
-        DiskService, "_probe", lambda own, at: succeed(SILENT) if at == small else probe(own, at)
+        DiskService,
+        "_probe",
+        lambda own, at: succeed(TIMED_OUT_PROBE) if at == small else probe(own, at),
     )
-    with pytest.raises(Refused, match="under another path, or a copy"):
+    with pytest.raises(OperationRefused, match="under another path, or a copy"):
         change(machine, add=copy)
 
 
 def test_a_disk_is_not_added_under_a_second_path(machine: Machine, small: str) -> None:
     copy = machine.mount("copy")
     shutil.copytree(small, copy, dirs_exist_ok=True)
-    with pytest.raises(Refused, match="under another path, or a copy"):
+    with pytest.raises(OperationRefused, match="under another path, or a copy"):
         change(machine, add=copy)
     machine.unmount("a")
     change(machine, add=copy)
@@ -132,17 +134,17 @@ def test_a_change_that_shrinks_the_space_reports_it(machine: Machine, small: str
 
 
 def test_a_removal_needs_force_if_the_files_would_not_fit(machine: Machine, small: str) -> None:
-    with pytest.raises(Refused, match=r"only 3\.0 GB would fit"):
+    with pytest.raises(OperationRefused, match=r"only 3\.0 GB would fit"):
         change(machine, remove=small, files=35 * GB // 10)
     change(machine, remove=small, files=35 * GB // 10, force=True)
 
 
 def test_a_dead_disk_is_replaced_by_a_new_member_in_its_place(machine: Machine, small: str) -> None:
     machine.unmount("a")
-    with pytest.raises(Refused, match="Mount its own disk"):
+    with pytest.raises(OperationRefused, match="Mount its own disk"):
         change(machine, remove=small, add=small, down=["n1/2"])
     machine.mount("a", 2)
-    with pytest.raises(Refused, match="dynamo disk replace"):
+    with pytest.raises(OperationRefused, match="dynamo disk replace"):
         change(machine, add=small, down=["n1/2"])
     plan = change(machine, remove=small, add=small, down=["n1/2"])
     assert (plan.removed, plan.added, plan.is_lost, plan.loss) == ("n1/2", "n1/4", True, None)
@@ -161,7 +163,7 @@ def test_last_replica_is_never_dropped_silently(
     machine: Machine, small: str, cluster: Any, loss: str
 ) -> None:
     for asked in ({}, {"add": machine.mount("c")}):
-        with pytest.raises(Refused, match=loss):
+        with pytest.raises(OperationRefused, match=loss):
             change(machine, remove=small, force=True, **asked, **cluster)
     assert states(machine)[0] == ("a", "stays", 1)
     assert loss in (change(machine, remove="n1/2", accept_loss=True, **cluster).loss or "")
@@ -169,24 +171,24 @@ def test_last_replica_is_never_dropped_silently(
 
 def test_healthy_disk_can_be_removed_from_a_single_node(machine: Machine, small: str) -> None:
     assert not change(machine, remove=small, others=0).is_lost
-    with pytest.raises(Refused, match="no working disk"):
+    with pytest.raises(OperationRefused, match="no working disk"):
         change(machine, remove=str(machine.root / "b"), others=0, force=True, accept_loss=True)
 
 
 def test_a_second_directory_on_a_disk_takes_half_of_its_size(machine: Machine, small: str) -> None:
     (folder := Path(small, "more")).mkdir()
-    with pytest.raises(Refused, match=f"same disk as {small}"):
+    with pytest.raises(OperationRefused, match=f"same disk as {small}"):
         change(machine, add=str(folder))
     plan = change(machine, add=str(folder), force=True)
     assert (plan.size, plan.room_after) == (GB // 2, plan.room_before)
 
 
 def test_corrupt_disk_label_is_restored(machine: Machine, small: str) -> None:
-    label = folders.look_at(small).label
+    label = folders.probe_folder(small).label
     Path(small, "chunks/label/n1%2F2,store,run,7").mkdir(parents=True)
     Path(small, folders.LABEL).write_bytes(b'{"node": "\xff')
     change(machine, add=small, down=["n1/2"])
-    assert folders.look_at(small).label == label
+    assert folders.probe_folder(small).label == label
 
 
 def test_the_first_change_keeps_the_data_directory_as_a_disk(machine: Machine) -> None:
@@ -205,7 +207,7 @@ def test_the_first_change_keeps_the_data_directory_as_a_disk(machine: Machine) -
 def test_a_request_that_makes_no_sense_is_rejected(
     machine: Machine, small: str, asked: Any
 ) -> None:
-    with pytest.raises((BadRequest, Refused)):
+    with pytest.raises((BadRequest, OperationRefused)):
         change(machine, **asked)
-    with pytest.raises(Refused, match="Send the request to n2"):
+    with pytest.raises(OperationRefused, match="Send the request to n2"):
         change(machine, node="n2", remove=small)

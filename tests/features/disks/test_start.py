@@ -18,21 +18,21 @@ from dynamo.features.disks.rules.disk_list import (
     find_fault,
     follow_labels,
 )
-from dynamo.features.disks.start import FoundDisks, find_disks
+from dynamo.features.disks.start import StartupDisks, find_disks
 from tests.features.disks.conftest import GB, Machine
 
 
-def summary(found: FoundDisks) -> dict[int, tuple[str, int, str]]:
+def summary(found: StartupDisks) -> dict[int, tuple[str, int, str]]:
     """Return the name of the folder, the size in GB and the fault of each disk."""
-    assert found.listed is not None
+    assert found.disk_list is not None
     return {
-        d.index: (Path(d.folder).name, d.size // GB, find_fault(d, "n1", found.seen[d.folder]))
-        for d in found.listed.disks
+        d.index: (Path(d.folder).name, d.size // GB, find_fault(d, "n1", found.probes[d.folder]))
+        for d in found.disk_list.disks
     }
 
 
 def test_a_node_without_disks_stores_nothing_about_them(machine: Machine) -> None:
-    assert find_disks(machine.configure()).listed is None
+    assert find_disks(machine.configure()).disk_list is None
     assert not machine.data_dir.exists()
 
 
@@ -42,7 +42,7 @@ def test_the_first_start_measures_each_disk_and_two_directories_share_one(machin
         (Path(machine.mount("b", 4)) / name).mkdir()
     found = machine.start("a", "b/x", "b/y")
     assert summary(found) == {1: ("a", 1, ""), 2: ("x", 2, ""), 3: ("y", 2, "")}
-    assert machine.start().listed == found.listed
+    assert machine.start().disk_list == found.disk_list
 
 
 @pytest.mark.parametrize("wrong", ["is missing", "is not empty", "system's disk", "not mounted"])
@@ -63,7 +63,7 @@ def test_the_first_start_labels_nothing_if_a_directory_is_wrong(
 
 def test_unmounted_disk_is_reported_missing_and_mount_point_stays_empty(machine: Machine) -> None:
     folder, _ = machine.mount("a"), machine.mount("b")
-    before = machine.start("a", "b").listed
+    before = machine.start("a", "b").disk_list
     assert before is not None
     machine.unmount("a")
     found = machine.start("a", "b")
@@ -92,7 +92,7 @@ def test_a_later_start_adds_only_a_mounted_directory_that_was_never_a_disk(
     machine: Machine,
 ) -> None:
     old, _ = machine.mount("a"), machine.mount("b")
-    listed = machine.start("a", "b").listed
+    listed = machine.start("a", "b").disk_list
     assert listed is not None
     folders.update_list(machine.data_dir, lambda _: listed.without(listed.disks[:1]))
     for name in os.listdir(old):
@@ -118,15 +118,15 @@ def test_a_lost_list_does_not_make_the_data_directory_a_disk(machine: Machine) -
     machine.start("a")
     machine.unmount("a")
     (machine.data_dir / folders.LIST).unlink()
-    assert machine.start("a").listed is None
+    assert machine.start("a").disk_list is None
     folders.update_list(machine.data_dir, lambda _: DiskList())  # The ring has told of disks.
-    assert machine.start("a").listed == DiskList()
+    assert machine.start("a").disk_list == DiskList()
 
 
 @pytest.mark.parametrize("loss", ["list", "damage", "directory"])
 def test_lost_disk_list_is_rebuilt_from_the_labels(machine: Machine, loss: str) -> None:
     machine.mount("a", 1), machine.mount("b", 2)
-    before = machine.start("a", "b").listed
+    before = machine.start("a", "b").disk_list
     if loss == "directory":
         shutil.rmtree(machine.data_dir)
         with pytest.raises(ConfigError, match="the disks of this node have files"):
@@ -136,7 +136,7 @@ def test_lost_disk_list_is_rebuilt_from_the_labels(machine: Machine, loss: str) 
     else:
         (machine.data_dir / folders.LIST).write_text("{")
         assert folders.read_list(machine.data_dir) == DiskList()
-    assert machine.start("b", "a", seeds=("10.0.0.2:7001",)).listed == before
+    assert machine.start("b", "a", seeds=("10.0.0.2:7001",)).disk_list == before
 
 
 def test_rebuilt_list_does_not_confuse_retired_disk_and_replacement(machine: Machine) -> None:
@@ -148,8 +148,8 @@ def test_rebuilt_list_does_not_confuse_retired_disk_and_replacement(machine: Mac
     found = machine.start("a", "b", "old")
     assert (summary(found), len(found.warnings)) == ({2: ("b", 1, "")}, 2)
     of_ring = DiskList().put(ListedDisk(1, GB, 1))
-    assert follow_labels(of_ring, "n1", found.seen) == of_ring
-    assert follow_labels(of_ring, "n1", {a: found.seen[a]}).disks[0].folder == a
+    assert follow_labels(of_ring, "n1", found.probes) == of_ring
+    assert follow_labels(of_ring, "n1", {a: found.probes[a]}).disks[0].folder == a
 
 
 @pytest.mark.parametrize("given", [["a", "a"], ["~/a"], [""], [3], {"a": 1}, 7])

@@ -10,7 +10,7 @@ from dynamo.features.encryption.rules.content import (
     NO_NONCE,
     NONCE_BYTES,
     PartsDecryptor,
-    crypt_from,
+    make_stream_cipher,
     unwrap_key,
     wrap_key,
 )
@@ -24,23 +24,25 @@ def test_the_cipher_is_the_one_of_the_standard() -> None:
     counter = bytes.fromhex("f0f1f2f3f4f5f6f7f8f9fafbfcfdfeff")
     plain = bytes.fromhex("6bc1bee22e409f96e93d7e117393172a")
     offset = int.from_bytes(counter[NONCE_BYTES:], "big") * 16
-    encrypted = crypt_from(key, counter[:NONCE_BYTES], offset)(plain)
+    encrypted = make_stream_cipher(key, counter[:NONCE_BYTES], offset)(plain)
     assert encrypted.hex() == "601ec313775789a5b7a7f504bbf3d228"
 
 
 @given(st.binary(max_size=100), st.integers(0, 100), st.integers(0, 40))
 def test_any_range_can_be_decrypted_alone(data: bytes, start: int, size: int) -> None:
-    encrypted = crypt_from(KEY, NO_NONCE)(data)
+    encrypted = make_stream_cipher(KEY, NO_NONCE)(data)
     assert len(encrypted) == len(data)
     part = encrypted[start : start + size]
-    assert crypt_from(KEY, NO_NONCE, start)(part) == data[start : start + size]
+    assert make_stream_cipher(KEY, NO_NONCE, start)(part) == data[start : start + size]
 
 
 @given(st.lists(st.binary(max_size=40), min_size=1), st.data())
 @pytest.mark.long
 def test_parts_are_decrypted_from_any_byte_on(parts: list[bytes], data: st.DataObject) -> None:
     nonces = [number.to_bytes(NONCE_BYTES, "big") for number in range(len(parts))]
-    encrypted = b"".join(crypt_from(KEY, n)(part) for n, part in zip(nonces, parts, strict=True))
+    encrypted = b"".join(
+        make_stream_cipher(KEY, n)(part) for n, part in zip(nonces, parts, strict=True)
+    )
     start = data.draw(st.integers(0, len(encrypted)))
     cut = data.draw(st.integers(start, len(encrypted)))
     sizes = [(len(part), nonce) for part, nonce in zip(parts, nonces, strict=True)]

@@ -48,7 +48,7 @@ def test_a_file_can_be_read_later_if_its_sealing_key_has_not_arrived_yet() -> No
     )
     text = clusters[0].run(one.wrap(bytes(32), CLUSTER_KEY))
     clusters[1].run(other.wrap(bytes(32), CLUSTER_KEY))
-    file = make_draft(write=b"", size=0, etag="", meta={KEY_META: text}).named("n1", 1, 1)
+    file = make_draft(write=b"", size=0, etag="", meta={KEY_META: text}).with_dot("n1", 1, 1)
     assert one.content_key(file) == bytes(32)
     with pytest.raises(NotReady):
         other.content_key(file)

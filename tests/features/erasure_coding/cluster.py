@@ -106,7 +106,7 @@ class CodedCluster(TestCluster):
     def holders(self, key: str = "k") -> list[str]:
         """Return the holders of a key, in the order of their fragments."""
         node = self.nodes[self.names[0]]
-        plan = node.erasure_coding.plans.of(node.buckets.get("b").bucket_id)
+        plan = node.erasure_coding.plans.plan_for(node.buckets.get("b").bucket_id)
         assert plan is not None
         return list(plan.holders(key.encode()))
 

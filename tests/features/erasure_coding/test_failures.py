@@ -69,7 +69,7 @@ def test_a_stripe_that_is_lost_is_reported_and_the_others_are_still_repaired() -
     with pytest.raises(MissingChunks):
         cluster.bodies(first, "k")
     cluster.delete(first, "k")
-    cluster.pass_time(scanner.LOST_S)
+    cluster.pass_time(scanner.LOST_RETRY_MAX_S)
     settle(cluster)
     assert (problems(cluster), cluster.stored_bytes()) == (set(), 0)
 
@@ -147,7 +147,7 @@ def test_a_corrupt_row_stays_until_all_owners_have_heard_of_it() -> None:
     table.set(table.keys[0], table.values[table.keys[0]][:-1])
     for link in cluster.around(name):
         link.refuse = lambda op: Overloaded("work") if isinstance(op, FragmentsLost) else None
-    cluster.nodes[name].erasure_coding.rebalance.look_at(table.keys[0][:8], table.keys[0])
+    cluster.nodes[name].erasure_coding.rebalance.schedule_repair(table.keys[0][:8], table.keys[0])
     cluster.work()
     for link in cluster.around(name):
         link.refuse = lambda op: None
@@ -190,7 +190,7 @@ def test_the_fragments_of_a_wider_scheme_are_shown_until_they_are_freed() -> Non
     cluster = stored()
     cluster.set_code("off")
     codes = cluster.nodes["n1"].erasure_coding
-    (plan,) = filter(None, map(codes.plans.of, codes.plans.watched))
+    (plan,) = filter(None, map(codes.plans.plan_for, codes.plans.watched_buckets))
     replies = cluster.run(codes.status.find_fragments(plan, b"k"))
     assert sum(len(reply.fragments) for reply in replies.values()) == 6
 

@@ -16,7 +16,7 @@ from dynamo.kernel.coordinator.requests import RequestOptions, Upload
 from dynamo.kernel.storage.disk.chunks import CACHED_END
 from dynamo.kernel.storage.records import actor_epochs, chunk_references
 from dynamo.kernel.storage.records.chunk_pins import is_client_upload
-from dynamo.kernel.storage.state.store_format import CODED_FILES, format_of
+from dynamo.kernel.storage.state.store_format import CODED_FILES, read_format
 from dynamo.ops.redundancy.rules import find_problems
 from tests.features.erasure_coding.cluster import BODY, CHUNK, CodedCluster, content
 from tests.support.disk import build_sweep
@@ -50,7 +50,7 @@ def test_a_coded_file_takes_half_the_space_and_survives_any_two_losses() -> None
     assert cluster.marks() == [True] * 3
     assert cluster.stored_bytes() == STORED
     assert cluster.placed() == {name: [(4, i)] for i, name in enumerate(cluster.holders())}
-    assert {format_of(node.engine.view()) for node in cluster.up} == {CODED_FILES}
+    assert {read_format(node.engine.view()) for node in cluster.up} == {CODED_FILES}
     for lost in combinations(cluster.names, 2):
         assert cluster.read_without(lost) == [BODY]
 
@@ -125,7 +125,7 @@ def test_a_long_file_is_built_in_slices_and_counted_in_small_jobs(
 ) -> None:
     monkeypatch.setattr(holder, "SLICE_S", 0.02)
     monkeypatch.setattr(chunk_lookup, "WINDOW", 8)
-    monkeypatch.setattr(chunk_references, "AT_ONCE", 5)
+    monkeypatch.setattr(chunk_references, "CHUNKS_PER_JOB", 5)
     cluster, body = CodedCluster(), content(4750)
     cluster.store(body=body)
     assert cluster.stored_bytes() == len(body) + 2 * 12 * CHUNK
@@ -146,13 +146,18 @@ def test_preexisting_files_are_erasure_coded_and_counted(monkeypatch: pytest.Mon
     cluster.set_code("4+2")
     for _ in range(3):
         cluster.work()
-        cluster.pass_time(scanner.OVERFLOW_S)
+        cluster.pass_time(scanner.OVERFLOW_RESCAN_S)
     assert cluster.stored_bytes() == 6 * 800
     codes = cluster.nodes["n1"].erasure_coding
     (total,) = cluster.run(
         codes.status.totals(scan.plan for scan in codes.coding.scans.values())
     ).values()
-    assert (total.coded, total.saved, total.waiting, total.is_exact) == (2400, 2400, 0, True)
+    assert (total.coded_bytes, total.saved_bytes, total.waiting_bytes, total.is_exact) == (
+        2400,
+        2400,
+        0,
+        True,
+    )
 
 
 def test_replaced_and_deleted_files_free_their_space() -> None:
@@ -229,7 +234,7 @@ def test_empty_disk_receives_only_its_own_fragments() -> None:
     assert [here for here, _ in asked] == [name] * 3
     assert (
         cluster.stored_bytes(),
-        cluster.nodes[name].erasure_coding.builder.readers.computed,
+        cluster.nodes[name].erasure_coding.builder.readers.decoded_count,
     ) == (
         STORED,
         0,
@@ -272,7 +277,7 @@ def test_a_corrupt_row_is_made_again_and_a_recount_keeps_the_chunks() -> None:
     cluster.work()
     assert cluster.placed() == before
     node = cluster.restart(name)
-    assert node.engine.view().get("meta", actor_epochs.DOUBTFUL)
+    assert node.engine.view().get("meta", actor_epochs.RECOUNT_REQUEST)
     sweep = build_sweep(node.records)
     while cluster.run(sweep.step()):
         pass
@@ -336,7 +341,7 @@ def test_full_disk_keeps_replicas_is_reported_and_fills_no_other() -> None:
         assert problems(cluster) == {("coding_waits", "note")}
         cluster.store(body=content(seed="new"))
         assert not cluster.placed()
-    cluster.pass_time(fragment_builder.FULL_S + scanner.RETRY_MAX_S)
+    cluster.pass_time(fragment_builder.DISK_FULL_BACKOFF_S + scanner.RETRY_MAX_S)
     cluster.work()
     assert (cluster.stored_bytes(), problems(cluster)) == (STORED, set())
 
@@ -401,7 +406,7 @@ def test_fragment_builds_do_not_count_as_client_uploads() -> None:
     cluster.put("n1", "k", BODY)
     cluster.pass_time(1)
     for node in cluster.up:
-        node.records.uses.upload_watchers.append(noted.append)
+        node.records.pins.upload_watchers.append(noted.append)
     cluster.work()
     assert all(cluster.marks())
     assert not any(map(is_client_upload, noted))
@@ -413,7 +418,7 @@ def test_a_copy_of_a_coded_file_gets_replicas_although_a_holder_is_down() -> Non
     lost, entry = cluster.holders()[0], cluster.holders()[5]
     cluster.cut(lost)
     coordinator, found = cluster.nodes[entry].coordinator, cluster.get(entry, "k")
-    upload = Upload(body=coordinator.contents.stored(found, found.record.versions[0]))
+    upload = Upload(body=coordinator.contents.stored_body(found, found.record.versions[0]))
     cluster.run(coordinator.put("b", "copy", upload, options=RequestOptions()))
     assert not any(cluster.marks("copy"))
     cluster.heal()

@@ -8,10 +8,10 @@ from itertools import combinations
 
 import pytest
 
-from dynamo.features.disks.rules.changes import RESERVED_BYTES, Use
+from dynamo.features.disks.rules.changes import RESERVED_BYTES, DiskUsage
 from dynamo.features.disks.rules.plan import find_capacity, find_shares
 from dynamo.features.erasure_coding.rules.descriptions import describe_code
-from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast, Free
+from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast, MemberSpace
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import CODE, read_code
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
@@ -89,8 +89,8 @@ def test_fragments_of_different_schemes_do_not_add_up() -> None:
 def test_decommission_that_narrows_scheme_moves_all_data_and_may_not_fit() -> None:
     plan, after = plan_of("aaaa"), ring_of("aaa")
     for free, fit in ((51 * GB, True), (49 * GB, False)):
-        disks = {name: Free(name, free) for name in names(plan.ring)}
-        forecast = CodedFilesForecast({plan: 100 * GB}, free=disks)
+        disks = {name: MemberSpace(name, free) for name in names(plan.ring)}
+        forecast = CodedFilesForecast({plan: 100 * GB}, free_space=disks)
         moves = forecast.plan_change(plan.ring, after, names(plan.ring))
         assert (moves.bytes, moves.most_bytes, moves.fit) == (300 * GB, 100 * GB, fit)
         assert "from 2+2 to replicas, and then take 100 GB more" in moves.notes[0]
@@ -101,8 +101,10 @@ def test_replicas_come_back_only_if_they_fit() -> None:
     plan = plan_of("aaaaaa")
     more = 100 * GB * (largest_share(plan.ring) - 1 / 4)
     for free, words in ((round(more) + GB, ""), (round(more) - GB, "more for the existing")):
-        disks = {name: Free(name, free) for name in names(plan.ring)}
-        told = CodedFilesForecast({plan: 100 * GB}, free=disks).overflow(plan_of("aaaaaa", "off"))
+        disks = {name: MemberSpace(name, free) for name in names(plan.ring)}
+        told = CodedFilesForecast({plan: 100 * GB}, free_space=disks).describe_overflow(
+            plan_of("aaaaaa", "off")
+        )
         assert words in told
         assert bool(told) == bool(words)
 
@@ -120,7 +122,7 @@ def test_member_removal_forecast_reports_remaining_redundancy(
 ) -> None:
     plan = plan_of("aaaaaa")
     forecast, whole = (
-        CodedFilesForecast({plan: GB}, verified={plan.bucket_id: spare}),
+        CodedFilesForecast({plan: GB}, verified_spare={plan.bucket_id: spare}),
         names(plan.ring, *down),
     )
     moves = forecast.plan_change(plan.ring, ring_of("aaaaa"), whole)
@@ -129,7 +131,7 @@ def test_member_removal_forecast_reports_remaining_redundancy(
 
 def test_capacity_forecast_assumes_the_current_file_mix() -> None:
     plan = plan_of("aaaaaa")
-    uses = {name: Use(name, 100 * GB + RESERVED_BYTES, 0) for name in names(plan.ring)}
+    uses = {name: DiskUsage(name, 100 * GB + RESERVED_BYTES, 0) for name in names(plan.ring)}
     copied = largest_share(plan.ring)
     for plain, coded, share in ((0, 0, copied), (0, GB, 1 / 4), (GB, GB, (copied + 1 / 4) / 2)):
         shares = find_shares(plan.ring, plain, CodedFilesForecast({plan: coded}))
@@ -143,7 +145,7 @@ def test_fragments_count_as_unchecked_until_a_new_disk_has_them() -> None:
     cluster.store()
     lost = cluster.ranking("k")[-1]
     codes = cluster.nodes[cluster.ranking("k")[0]].erasure_coding
-    plans = list(filter(None, map(codes.plans.of, codes.plans.watched)))
+    plans = list(filter(None, map(codes.plans.plan_for, codes.plans.watched_buckets)))
 
     def is_checking() -> bool:
         return cluster.run(codes.status.totals(plans))[plans[0].bucket_id].is_checking

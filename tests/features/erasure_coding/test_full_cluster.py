@@ -36,7 +36,7 @@ def schemes(cluster: CodedCluster, names: list[str]) -> set[int]:
 
 def settle(cluster: CodedCluster, names: list[str], times: int = 2) -> None:
     for _ in range(times):
-        cluster.pass_time(fragment_builder.FULL_S + scanner.RETRY_MAX_S)
+        cluster.pass_time(fragment_builder.DISK_FULL_BACKOFF_S + scanner.RETRY_MAX_S)
         cluster.work(at=names)
 
 
@@ -49,8 +49,8 @@ def begin_removal(cluster: CodedCluster, dead: str) -> list[str]:
 
 def saved_bytes(cluster: CodedCluster) -> int:
     codes = cluster.nodes["n1"].erasure_coding
-    (plan,) = filter(None, map(codes.plans.of, codes.plans.watched))
-    return cluster.run(codes.status.totals([plan]))[plan.bucket_id].saved
+    (plan,) = filter(None, map(codes.plans.plan_for, codes.plans.watched_buckets))
+    return cluster.run(codes.status.totals([plan]))[plan.bucket_id].saved_bytes
 
 
 @pytest.mark.parametrize("rank", [0, 3])
@@ -220,7 +220,7 @@ def test_an_older_record_is_no_proof_that_fragments_were_superseded(history: str
     cluster.work("coding", at=[dead])
     settle(cluster, begin_removal(cluster, dead))
     assert all(map(cluster.fragments, others))
-    assert "removal must end" in cluster.nodes[others[0]].erasure_coding.freeing.why_waiting()
+    assert "removal must end" in cluster.nodes[others[0]].erasure_coding.freeing.wait_reason()
 
 
 def test_a_delete_from_before_the_removal_frees_fragments_if_any_owner_remembers_it() -> None:

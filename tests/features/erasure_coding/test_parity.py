@@ -24,11 +24,11 @@ def test_any_k_chunks_give_the_others_with_and_without_the_library(k: int) -> No
     for lost in combinations(stripe, 2):
         known = {index: chunk for index, chunk in stripe.items() if index not in lost}
         for index in lost:
-            assert parity.compute(known, index) == stripe[index]
+            assert parity.compute_chunk(known, index) == stripe[index]
         assert compute_plainly(known, lost[0]) == stripe[lost[0]]
 
 
 def test_wrong_parity_is_never_stored(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(parity, "compute", lambda known, wanted: b"xx")
+    monkeypatch.setattr(parity, "compute_chunk", lambda known, wanted: b"xx")
     with pytest.raises(Corrupt):
         parity.make_parity([b"ab", b"cd"], 2, 2)

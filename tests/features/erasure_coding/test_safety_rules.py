@@ -73,7 +73,7 @@ def test_holders_with_another_scheme_do_not_confirm() -> None:
 
 
 def test_stale_ack_frees_no_replica_after_scheme_reverts() -> None:
-    cluster, gate, usual = stored(), Deferred[None](), HolderClient.ask
+    cluster, gate, usual = stored(), Deferred[None](), HolderClient.request_fragments
     slow, *others = cluster.ranking("k")
     rebalance = cluster.nodes[slow].erasure_coding.rebalance
 
@@ -85,7 +85,7 @@ def test_stale_ack_frees_no_replica_after_scheme_reverts() -> None:
 
     cluster.set_code("2+2")
     cluster.run(rebalance.step())
-    with patch.object(HolderClient, "ask", ask):
+    with patch.object(HolderClient, "request_fragments", ask):
         step = cluster.begin(rebalance.step())
         cluster.pass_time(2)
         cluster.set_code("4+2")
@@ -151,9 +151,9 @@ def test_member_leaves_only_after_transferring_its_fragments() -> None:
     cluster = stored()
     leaving, *staying = cluster.names
     cluster.change(*staying)
-    if cluster.nodes[leaving].erasure_coding.rebalance.why_staying():
+    if cluster.nodes[leaving].erasure_coding.rebalance.stay_reason():
         cluster.work("rebalance", at=[leaving])
-    assert not cluster.nodes[leaving].erasure_coding.rebalance.why_staying()
+    assert not cluster.nodes[leaving].erasure_coding.rebalance.stay_reason()
     assert spare(cluster, staying) == 2
 
 
@@ -164,12 +164,12 @@ def test_a_member_stays_for_the_fragment_of_an_unreadable_file_until_it_is_delet
     cluster.change(*staying)
     for _ in range(3):
         cluster.work("rebalance", at=[leaving])
-    assert "'k' in bucket 'b'" in cluster.nodes[leaving].erasure_coding.rebalance.why_staying()
+    assert "'k' in bucket 'b'" in cluster.nodes[leaving].erasure_coding.rebalance.stay_reason()
     cluster.delete(leaving, "k")
     cluster.work()
     cluster.pass_time(30)
     cluster.work()
-    assert not cluster.nodes[leaving].erasure_coding.rebalance.why_staying()
+    assert not cluster.nodes[leaving].erasure_coding.rebalance.stay_reason()
 
 
 def test_nothing_is_freed_while_the_holder_is_still_joining() -> None:
@@ -186,7 +186,9 @@ def test_file_is_coded_although_a_holder_was_down_between_checks() -> None:
     cluster.work("coding")
     cluster.put(first, "k", BODY)
     cluster.pass_time(1)
-    with patch.object(type(cluster.nodes[first].erasure_coding.plans), "down", lambda *_: [away]):
+    with patch.object(
+        type(cluster.nodes[first].erasure_coding.plans), "down_members", lambda *_: [away]
+    ):
         cluster.run(cluster.nodes[first].erasure_coding.coding.step())
     cluster.work("coding")
     assert cluster.marks() == [True] * 3

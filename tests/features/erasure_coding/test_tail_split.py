@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from dynamo.features.erasure_coding.rules.tail_split import cut_stripe, locate, longest_chunk
+from dynamo.features.erasure_coding.rules.tail_split import cut_stripe, locate_pieces, longest_chunk
 from dynamo.kernel.storage.disk.chunks import digest_of
 
 MIB, BLOCK = 1024 * 1024, 4096
@@ -45,7 +45,7 @@ def test_tail_chunks_serve_every_range_of_every_chunk() -> None:
         if found := cut_stripe(k, 1, [*map(digest_of, chunks)], chunks):
             (cut, pieces), chunk, cuts = found, rng.choice(chunks), cuts + 1
             start, stop = sorted(rng.sample(range(len(chunk) + 1), 2))
-            spans = locate(cut, digest_of(chunk), start, stop)
+            spans = locate_pieces(cut, digest_of(chunk), start, stop)
             assert b"".join(pieces[s.number][s.start : s.stop] for s in spans) == chunk[start:stop]
             assert [s.size for s in spans] == [len(pieces[s.number]) for s in spans]
             assert len(pieces) <= k

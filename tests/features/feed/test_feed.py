@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo.config.schema import KEEP_S
-from dynamo.errors import BadRequest, NotOffered, NotReady
+from dynamo.errors import BadRequest, NotReady, UnsupportedFeature
 from dynamo.features.feed.messages import FeedLook, FeedRead
 from dynamo.features.feed.reader import LOOKUP_FILES_MAX, SETTLE_S
 from dynamo.features.feed.rules.changes import PositionExpired
@@ -15,8 +15,8 @@ from dynamo.features.feed.storage import logs
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import EMPTY, make_draft
-from dynamo.kernel.storage.records.row_keys import SEGMENT
-from dynamo.kernel.storage.state.store_format import format_of
+from dynamo.kernel.storage.records.row_keys import SEGMENT_BYTES
+from dynamo.kernel.storage.state.store_format import read_format
 from dynamo.kernel.wire.peer_messages import Scan
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
 from tests.kernel.rebalance.test_disk_recovery import refill
@@ -38,7 +38,7 @@ def bucket_id(cluster):
 
 def trim(cluster):
     for node in cluster.up:
-        while cluster.run(node.features.feed.trimming.step()):
+        while cluster.run(node.features.feed.trimmer.step()):
             pass
 
 
@@ -84,9 +84,9 @@ def test_a_bucket_without_readers_has_no_log_and_keeps_its_format():
     assert cluster.reap() == 0
     node = cluster.nodes["n1"]
     assert rows_of(node) == []
-    assert format_of(node.engine.view()) < logs.FORMAT
+    assert read_format(node.engine.view()) < logs.FORMAT
     Reader(cluster)
-    assert format_of(node.engine.view()) == logs.FORMAT
+    assert read_format(node.engine.view()) == logs.FORMAT
 
 
 @pytest.mark.parametrize("limit", [1, 7, 1000])
@@ -395,7 +395,7 @@ def test_fast_clock_does_not_inflate_sequencers():
 
 @pytest.mark.parametrize("more", [-30, -3, -2, -1, 0, 1])
 def test_versions_of_long_names_are_found(more):
-    bucket, key = VersionedBucket(), "k" * (SEGMENT + more)
+    bucket, key = VersionedBucket(), "k" * (SEGMENT_BYTES + more)
     reader, made = Reader(bucket.cluster), bucket.put(key, b"1")
     assert [(change.key, change.version_id) for change in reader.page()] == [(key, made)]
 
@@ -490,7 +490,7 @@ def test_position_is_invalid_after_bucket_deletion():
 def test_a_feed_begins_only_when_all_nodes_know_feeds():
     cluster = TestCluster(3)
     cluster.nodes["n1"].view.protocol.older["n3"] = CONDITIONAL_WRITES
-    with pytest.raises(NotOffered, match="Upgrade n3"):
+    with pytest.raises(UnsupportedFeature, match="Upgrade n3"):
         Reader(cluster)
 
 

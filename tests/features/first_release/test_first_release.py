@@ -102,4 +102,4 @@ def test_a_kernel_without_this_feature_rejects_the_first_release() -> None:
         n1 = TestCluster(1).nodes["n1"]
     first = replace(n1.identity.info(), speaks=(FORWARDED_WRITES, FORWARDED_WRITES), version="")
     assert n1.protocol.release == (RESERVED_DOTS, SPEAKS[1])
-    assert "which is too old" in n1.protocol.why_incompatible(first, "0.4.0")
+    assert "which is too old" in n1.protocol.incompatibility_reason(first, "0.4.0")

@@ -14,11 +14,11 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 from msgspec.structs import replace
 
-from dynamo.errors import AccessDenied, BadRequest, NotOffered
+from dynamo.errors import AccessDenied, BadRequest, UnsupportedFeature
 from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX
 from dynamo.features.access.rules.operation import StsSession
 from dynamo.features.access.rules.people import CLAIMS, Person, escape_claim, to_qualifier
-from dynamo.features.access.rules.policy_conditions import PolicyError, read_key
+from dynamo.features.access.rules.policy_conditions import PolicyError, read_condition_key
 from dynamo.features.identity.rules import session_token, sts_requests
 from dynamo.features.identity.rules.claims import (
     KnownClaims,
@@ -100,7 +100,7 @@ def test_malformed_tokens_and_events_are_refused(monkeypatch):
     ]:
         assert reason in refusal(parse_token, text)
     monkeypatch.setitem(sys.modules, "jwt", None)
-    with pytest.raises(NotOffered, match="PyJWT"):
+    with pytest.raises(UnsupportedFeature, match="PyJWT"):
         parse_token("")
 
 
@@ -164,7 +164,7 @@ def test_release_0_6_and_this_one_read_each_others_session_tokens():
     assert open_token(KEY, "id", TOKEN_OF_0_6) == (CONTENT, LoginFacts())
     token = seal_token(KEY, CONTENT, LoginFacts("sts a"))
     sealed = base64.urlsafe_b64decode(token + "==")
-    packed = session_token._cipher(KEY, "id").decrypt(bytes(12), sealed, None)
+    packed = session_token._make_cipher(KEY, "id").decrypt(bytes(12), sealed, None)
     assert msgspec.msgpack.decode(zlib.decompress(packed), type=TokenContent) == CONTENT
 
 
@@ -177,7 +177,7 @@ def test_a_session_token_opens_only_unchanged():
     for arguments in ((KEY, "other", token), (b"x", "id", token), (KEY, "id", f"!!!!{token}")):
         assert open_token(*arguments) is None
     assert open_token(KEY, "id", "é") is None
-    assert session_token._encode(base64.b64decode("AAAX")) == "AAAX"
+    assert session_token._encode_token(base64.b64decode("AAAX")) == "AAAX"
 
 
 def test_only_a_console_subject_of_release_0_6_loses_its_name():
@@ -257,13 +257,13 @@ def test_claims_are_described_without_the_expected_values():
 
 def test_an_audience_that_is_added_again_has_another_admission():
     first = Issuer("1", "u", ("a", "b"), client_id="a")
-    second = Issuer("2", "u", ("b", "c")).succeed(first)
-    third = Issuer("3", "u", ("a", "b", "c")).succeed(second)
+    second = Issuer("2", "u", ("b", "c")).inherit_from(first)
+    third = Issuer("3", "u", ("a", "b", "c")).inherit_from(second)
     clients = ("console a", "sts a", "sts b", "sts c")
     assert list(map(first.find_admission, clients)) == ["", "", "", None]
     assert list(map(third.find_admission, clients)) == [None, "3", "", "2"]
-    assert not replace(second, is_strict=True).succeed(first).is_strict
-    assert second.succeed(replace(first, is_strict=True)).is_strict
+    assert not replace(second, is_strict=True).inherit_from(first).is_strict
+    assert second.inherit_from(replace(first, is_strict=True)).is_strict
     assert second.clients == ["sts b", "sts c"]
     assert (third.id, third.needs_release_0_7) == ("1", False)
     assert replace(first, internal_url="i").needs_release_0_7
@@ -349,13 +349,13 @@ def test_a_qualifier_is_shared_only_by_trusted_issuers_with_other_users():
 
 
 def test_claim_keys_and_values_are_normalized():
-    assert read_key("https://A:1/X/:Sub") == "a:1/x:sub"
-    assert read_key("ldap:8443:sub") == "ldap:8443:sub"
+    assert read_condition_key("https://A:1/X/:Sub") == "a:1/x:sub"
+    assert read_condition_key("ldap:8443:sub") == "ldap:8443:sub"
     assert to_qualifier("https://A/b://c/") == "a/b://c"
     assert escape_claim("a/%2F*") == "a%2F%252F*"
     for key in ("aws:sub", "s3:name", "jwt:other", ":sub", "LDAP:groups"):
         with pytest.raises(PolicyError):
-            read_key(key)
+            read_condition_key(key)
 
 
 def test_a_null_verification_in_the_token_does_not_hide_that_of_user_info():

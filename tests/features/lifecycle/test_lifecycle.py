@@ -20,13 +20,13 @@ from dynamo.features.lifecycle.rules import (
     LifecycleRule,
     encode_rules,
 )
-from dynamo.features.lifecycle.task import Lifecycle
+from dynamo.features.lifecycle.task import LifecycleTask
 from dynamo.features.versioning.version_changes import update_attributes
 from dynamo.kernel.coordinator.requests import Upload, WriteResult
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD
-from dynamo.kernel.model.formats.upload_names import make_upload_id, marker, parts_prefix
+from dynamo.kernel.model.formats.upload_names import make_upload_id, marker_key, parts_prefix
 from dynamo.kernel.model.formats.versions import NULL, record_key
 from tests.support.cluster import Body, TestCluster
 from tests.support.versioned_bucket import STRICT, VersionedBucket
@@ -59,7 +59,7 @@ class Expiring:
             for n, node in nodes
         }
         self.tasks = {
-            n: Lifecycle(node.coordinator, node.records, DAY_S, node.features.audit)
+            n: LifecycleTask(node.coordinator, node.records, DAY_S, node.features.audit)
             for n, node in nodes
         }
 
@@ -113,8 +113,8 @@ def test_one_node_deletes_each_expired_file() -> None:
     assert world.bucket.files() == sorted(names)
     world.pass_days(1)
     assert world.bucket.files() == sorted(names[:20])
-    assert sum(task.done for task in world.tasks.values()) == 20
-    assert max(task.done for task in world.tasks.values()) < 20
+    assert sum(task.handled_count for task in world.tasks.values()) == 20
+    assert max(task.handled_count for task in world.tasks.values()) < 20
 
 
 def test_another_owner_takes_over_if_the_first_one_is_down() -> None:
@@ -128,7 +128,7 @@ def test_another_owner_takes_over_if_the_first_one_is_down() -> None:
     for task in world.tasks.values():
         while world.cluster.run(task.step()):
             pass
-    assert [task.done for task in world.tasks.values()].count(1) == 1
+    assert [task.handled_count for task in world.tasks.values()].count(1) == 1
     other = next(iter(world.tasks))
     assert world.bucket.content("k", at=other) is None
 
@@ -184,7 +184,7 @@ def test_deleting_a_rule_during_expiry_spares_the_remaining_versions() -> None:
 def test_an_upload_is_kept_if_its_rule_was_deleted_while_the_node_was_paused() -> None:
     world = Expiring(rule(abort_days=1))
     cluster = world.cluster
-    name = marker("k", make_upload_id(cluster.wall_ms(), "0" * 32))
+    name = marker_key("k", make_upload_id(cluster.wall_ms(), "0" * 32))
     first, other, _ = cluster.ranking(name)
     cluster.run(
         cluster.nodes[first].coordinator.put("b", name, Upload(body=Body(b"")), options=STRICT)
@@ -331,7 +331,7 @@ def test_abandoned_uploads_are_deleted_with_their_parts() -> None:
         world = Expiring(*rules)
         coordinator = world.cluster.nodes["n1"].coordinator
         upload_id = make_upload_id(world.cluster.wall_ms(), "0" * 32)
-        names = [marker("k", upload_id), f"{parts_prefix('k', upload_id)}00001"]
+        names = [marker_key("k", upload_id), f"{parts_prefix('k', upload_id)}00001"]
         for name in names:
             upload = Upload(body=Body(b"x" * 70_000))
             world.cluster.run(coordinator.put("b", name, upload, options=STRICT))
@@ -350,7 +350,7 @@ def test_abandoned_upload_is_deleted_although_all_replicas_are_corrupt(
     world = Expiring(*([rule("k", abort_days=1)] if has_rules else []))
     nodes = world.cluster.nodes.values()
     upload_id = make_upload_id(world.cluster.wall_ms(), "0" * 32)
-    names = [marker("k", upload_id), f"{parts_prefix('k', upload_id)}00001"]
+    names = [marker_key("k", upload_id), f"{parts_prefix('k', upload_id)}00001"]
     for name in names:
         put = world.cluster.nodes["n1"].coordinator.put
         world.cluster.run(put("b", name, Upload(body=Body(b"x")), options=STRICT))
@@ -421,7 +421,7 @@ def test_a_file_that_cannot_be_read_does_not_keep_the_others_from_expiring() -> 
             tried.append(key)
             raise QuorumNotMet("read", 1, 2)
 
-        async def abandon_upload(
+        async def abort_upload(
             self, bucket: str, key: str, upload_id: str, begun_ms: int
         ) -> None: ...
 
@@ -439,12 +439,12 @@ def test_a_scan_reads_only_its_prefixes_and_continues_after_a_restart(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(task_module, "STEP_RECORDS", 4)
-    monkeypatch.setattr(task_module, "STORE_MS", 0)
+    monkeypatch.setattr(task_module, "CHECKPOINT_MS", 0)
     disabled = LifecycleRule("off", False, Filter(), days=1)
     world = Expiring(*(rule(each, days=9) for each in ("b/", "b/1", "d/")), disabled, versioning="")
     for folder, number in itertools.product("abcde", range(3)):
         world.bucket.put(f"{folder}/{number}", b"x")
-    node, read_page, seen = world.cluster.nodes["n1"], Lifecycle._read_page, []
+    node, read_page, seen = world.cluster.nodes["n1"], LifecycleTask._read_page, []
 
     def record_page(*arguments: Any) -> Any:
         seen.extend(page := read_page(*arguments))
@@ -453,11 +453,11 @@ def test_a_scan_reads_only_its_prefixes_and_continues_after_a_restart(
     def restart_and_step(days_later: int = 0) -> bytes:
         seen.clear()
         monkeypatch.setattr(type(node.coordinator), "wall_ms", lambda _: days_later * 86_400_000)
-        task = Lifecycle(node.coordinator, node.records, 86400, node.features.audit)
+        task = LifecycleTask(node.coordinator, node.records, 86400, node.features.audit)
         world.cluster.run(task.step())
         return b" ".join(key for key, _ in seen)
 
-    monkeypatch.setattr(Lifecycle, "_read_page", record_page)
+    monkeypatch.setattr(LifecycleTask, "_read_page", record_page)
     pages = [b"b/0 b/1 b/2 d/0", b"b/2 d/0 d/1 d/2", b"d/1 d/2", b""]
     assert [restart_and_step() for _ in pages] == pages
     assert [restart_and_step(1) for _ in pages] == pages

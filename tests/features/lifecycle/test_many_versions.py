@@ -161,11 +161,11 @@ def test_a_failed_removal_does_not_stop_the_older_versions(monkeypatch: pytest.M
     with monkeypatch.context() as patch:
         patch.setattr(FileExpiry, "expire_noncurrent", fail_one)
         world.pass_days(2)
-        assert (count_versions(world), task.why_failing()) == (2, "")
+        assert (count_versions(world), task.failure_reason()) == (2, "")
         world.pass_days(0.2)
-        assert task.why_failing() == "'k' in bucket 'b' cannot expire: Too slow."
+        assert task.failure_reason() == "'k' in bucket 'b' cannot expire: Too slow."
     world.pass_days(0.2)
-    assert (count_versions(world), task.why_failing()) == (1, "")
+    assert (count_versions(world), task.failure_reason()) == (1, "")
 
 
 def test_purging_a_tombstone_reads_no_other_version(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,11 +15,11 @@ from dynamo.features.lifecycle.rules import (
     Filter,
     LifecycleRule,
     abort_time_of,
+    add_days,
     decode_rules,
     encode_rules,
-    end_of,
     expiry_of,
-    is_given_up,
+    is_upload_expired,
 )
 from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.kernel.model.documents import make_documents
@@ -133,27 +133,27 @@ def test_a_filter_chooses_files(chosen: Filter, matches: bool) -> None:
 def test_a_disabled_rule_does_nothing() -> None:
     off = LifecycleRule(id="r", is_enabled=False, filter=Filter(prefix=""), days=1, abort_days=1)
     assert review([off], 10**6, version(0)) == ([None], False)
-    assert not is_given_up([off], "k", 0, 10 * DAY, DAY)
+    assert not is_upload_expired([off], "k", 0, 10 * DAY, DAY)
 
 
 def test_incomplete_upload_is_aborted_after_the_configured_days() -> None:
     rules = [rule(abort_days=2, filter=Filter(prefix="k"))]
-    assert [is_given_up(rules, "k", 500, now, DAY) for now in (2499, 2500)] == [False, True]
-    assert not is_given_up(rules, "x", 500, 10 * DAY, DAY)
+    assert [is_upload_expired(rules, "k", 500, now, DAY) for now in (2499, 2500)] == [False, True]
+    assert not is_upload_expired(rules, "x", 500, 10 * DAY, DAY)
     assert abort_time_of(rules, "k", 500, DAY) == (2500, rules[0].id)
 
 
 def test_a_rule_can_keep_an_upload_longer_than_usual() -> None:
     rules = [rule(abort_days=2 * ABANDONED_DAYS, filter=Filter(prefix="k"))]
-    assert is_given_up(rules, "x", 0, ABANDONED_DAYS * DAY, DAY)
-    assert not is_given_up(rules, "k", 0, 2 * ABANDONED_DAYS * DAY - 1, DAY)
-    assert is_given_up(rules, "k", 0, 2 * ABANDONED_DAYS * DAY, DAY)
+    assert is_upload_expired(rules, "x", 0, ABANDONED_DAYS * DAY, DAY)
+    assert not is_upload_expired(rules, "k", 0, 2 * ABANDONED_DAYS * DAY - 1, DAY)
+    assert is_upload_expired(rules, "k", 0, 2 * ABANDONED_DAYS * DAY, DAY)
 
 
 def test_real_days_end_at_midnight() -> None:
     """So the date in the header is always in the future when an object is written."""
-    assert end_of(DAY_MS + 5, 1) == 3 * DAY_MS
-    assert end_of(0, 1) == 2 * DAY_MS
+    assert add_days(DAY_MS + 5, 1) == 3 * DAY_MS
+    assert add_days(0, 1) == 2 * DAY_MS
     first = expiry_of([rule(days=3), rule(date_ms=10 * DAY_MS)], "k", version(5))
     assert first == (4 * DAY_MS, "r")
 

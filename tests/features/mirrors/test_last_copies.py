@@ -11,28 +11,28 @@ from dynamo.features.mirrors.rules.audit_findings import HELD_MAX, AuditFindings
 from dynamo.features.mirrors.rules.last_copies import (
     SPOTS_MAX,
     BlindSpot,
-    Copy,
-    KnownState,
     OverwriteGuard,
-    add_spot,
+    SourceSummary,
+    TargetCopy,
+    add_blind_spot,
 )
 from dynamo.features.mirrors.rules.version_plan import MARKER, fit_markers
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 
 
-def ours(ms: int) -> Copy:
-    return Copy(f"etag {ms}", ms << LOGICAL_BITS, ms + 1, is_ours=True)
+def ours(ms: int) -> TargetCopy:
+    return TargetCopy(f"etag {ms}", ms << LOGICAL_BITS, ms + 1, is_ours=True)
 
 
-def written(ms: int) -> KnownState:
-    return KnownState(ms << LOGICAL_BITS, f"etag {ms}")
+def written(ms: int) -> SourceSummary:
+    return SourceSummary(ms << LOGICAL_BITS, f"etag {ms}")
 
 
-def deleted(ms: int) -> KnownState:
-    return KnownState(ms << LOGICAL_BITS)
+def deleted(ms: int) -> SourceSummary:
+    return SourceSummary(ms << LOGICAL_BITS)
 
 
-THEIRS = Copy("theirs", 0, 70, is_ours=False)
+THEIRS = TargetCopy("theirs", 0, 70, is_ours=False)
 PUT_BACK = OverwriteGuard(spots=(BlindSpot(20, 40),), foreign_after_ms=50, deletes_since_ms=5)
 
 
@@ -45,24 +45,24 @@ PUT_BACK = OverwriteGuard(spots=(BlindSpot(20, 40),), foreign_after_ms=50, delet
         ({}, ours(30), deleted(60), ("hold", "lost")),
         ({}, ours(15), written(10), ("hold", "lost")),
         ({}, ours(15), written(10)._replace(may_step_back=True), ("go", "")),
-        ({}, ours(10), KnownState(None), ("extra", "")),
-        ({"remembered_after_ms": 9}, ours(10), KnownState(None), ("hold", "lost")),
+        ({}, ours(10), SourceSummary(None), ("extra", "")),
+        ({"remembered_after_ms": 9}, ours(10), SourceSummary(None), ("hold", "lost")),
         ({"spots": (BlindSpot(20, 40, "key"),)}, ours(30), written(60), ("go", "")),
         ({"is_stopped": True}, ours(10), written(60), ("wait", "")),
-        ({"released_ms": 30}, ours(30), KnownState(None), ("go", "")),
-        ({"released_ms": 29}, ours(30), KnownState(None), ("hold", "lost")),
+        ({"released_ms": 30}, ours(30), SourceSummary(None), ("go", "")),
+        ({"released_ms": 29}, ours(30), SourceSummary(None), ("hold", "lost")),
         ({"is_repair": True}, ours(30), written(60), ("hold", "lost")),
         ({"deletes": "markers"}, ours(10), deleted(60), ("kept", "")),
         ({"deletes_since_ms": 61}, ours(10), deleted(60), ("extra", "")),
         ({}, THEIRS, written(80), ("hold", "foreign")),
-        ({}, THEIRS, KnownState(None), ("extra", "foreign")),
-        ({"is_repair": True}, THEIRS, KnownState(None), ("go", "")),
+        ({}, THEIRS, SourceSummary(None), ("extra", "foreign")),
+        ({"is_repair": True}, THEIRS, SourceSummary(None), ("go", "")),
         ({"is_two_way": True}, THEIRS, written(80), ("go", "")),
         ({"drops_labels": True}, THEIRS, written(80), ("go", "")),
     ],
 )
 def test_last_copy_decision_table(changes, copy, here, expected):
-    assert attrs.evolve(PUT_BACK, **changes).rule("key", copy, here) == expected
+    assert attrs.evolve(PUT_BACK, **changes).decide_overwrite("key", copy, here) == expected
 
 
 def test_receiver_protects_every_copy_the_sender_would_protect():
@@ -78,34 +78,34 @@ def test_receiver_protects_every_copy_the_sender_would_protect():
         )
         older, newer = sorted(rng.sample(range(1, 60), 2))
         copy, here = ours(older), rng.choice([written, deleted])(newer)
-        after_ms = guard.unasked_after_ms("key", here)
+        after_ms = guard.unchecked_after_ms("key", here)
         if after_ms is not None and copy.arrived_ms >= after_ms:
             unasked += 1
-            assert guard.rule("key", copy, here) == ("go", ""), seed
+            assert guard.decide_overwrite("key", copy, here) == ("go", ""), seed
     assert unasked > 300
 
 
 def test_many_restarts_do_not_push_out_a_long_blind_spot():
     spots = (long := BlindSpot(1, 1000),)
     for start in range(2000, 3000, 10):
-        spots = add_spot(spots, BlindSpot(start, start + 5))
+        spots = add_blind_spot(spots, BlindSpot(start, start + 5))
     assert (len(spots), long in spots) == (SPOTS_MAX, True)
 
 
 def test_blind_spot_shrinks_only_by_the_range_audited_clean():
     findings = AuditFindings(spots=(BlindSpot(20, 40),))
     for last, risks in (("f", set()), ("m", {"lost"}), ("t", set()), (None, set())):
-        findings.pass_page(last, risks)
+        findings.advance_cursor(last, risks)
     assert findings.spots == (BlindSpot(20, 40, "f"),)
-    findings.pass_page(None, {"foreign"})
+    findings.advance_cursor(None, {"foreign"})
     assert findings.spots == ()
 
 
 def test_a_lost_file_stops_a_mirror_however_many_others_are_held():
     findings = AuditFindings()
     for number in range(HELD_MAX + 1):
-        findings.hold(str(number), "foreign")
-    findings.hold("last", "lost")
+        findings.record_conflict(str(number), "foreign")
+    findings.record_conflict("last", "lost")
     assert (len(findings.held), findings.has_more_held, findings.is_stopped) == (
         HELD_MAX,
         True,

@@ -8,19 +8,19 @@ from dynamo.features.mirrors.rules.last_copies import (
     SPOTS_MAX,
     TIME_MARGIN_MS,
     BlindSpot,
-    Copy,
-    KnownState,
     OverwriteGuard,
-    add_spot,
+    SourceSummary,
+    TargetCopy,
+    add_blind_spot,
 )
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 
 STAMP = 5000 << LOGICAL_BITS
-OURS = Copy("copy", STAMP, 6000, is_ours=True)
+OURS = TargetCopy("copy", STAMP, 6000, is_ours=True)
 THEIRS = OURS._replace(is_ours=False)
 VERSION = OURS._replace(id="v1", target_version="t1")
-LIVE = KnownState(STAMP, "source")
-DELETED = KnownState(STAMP)
+LIVE = SourceSummary(STAMP, "source")
+DELETED = SourceSummary(STAMP)
 UNLABELLED = {"drops_labels": True, "offset_ms": 100}
 
 
@@ -40,20 +40,20 @@ def blind(after_ms, checked=""):
         (blind(5900 - TIME_MARGIN_MS) | UNLABELLED, THEIRS, LIVE, ""),
         ({"foreign_after_ms": 6000}, THEIRS, LIVE, "foreign"),
         ({"foreign_after_ms": 6001}, THEIRS, LIVE, ""),
-        ({"remembered_after_ms": 5000}, OURS, KnownState(None), ""),
+        ({"remembered_after_ms": 5000}, OURS, SourceSummary(None), ""),
         (blind(1), VERSION, DELETED, ""),
         (blind(1), VERSION, LIVE, "lost"),
         (blind(5000), OURS, LIVE, ""),
     ],
 )
 def test_the_risk_of_replacing_a_copy(guard, copy, source, risk):
-    assert OverwriteGuard(**guard).weigh("key", copy, source) == risk
+    assert OverwriteGuard(**guard).assess_risk("key", copy, source) == risk
 
 
 @pytest.mark.parametrize(
     ("guard", "copy", "source", "ruling"),
     [
-        ({"released_ms": 9000}, OURS, KnownState(None), "extra"),
+        ({"released_ms": 9000}, OURS, SourceSummary(None), "extra"),
         ({"deletes": "none"}, OURS, DELETED, "kept"),
         ({"is_stopped": True}, OURS._replace(etag="source"), LIVE, "go"),
         ({"deletes_since_ms": 5900, "offset_ms": 100}, OURS, DELETED, "go"),
@@ -61,12 +61,12 @@ def test_the_risk_of_replacing_a_copy(guard, copy, source, risk):
     ],
 )
 def test_the_action_for_a_copy_without_risk(guard, copy, source, ruling):
-    assert OverwriteGuard(**guard).rule("key", copy, source) == (ruling, "")
+    assert OverwriteGuard(**guard).decide_overwrite("key", copy, source) == (ruling, "")
 
 
 def test_the_time_of_a_copy_is_on_the_clock_of_the_source():
     copies = [OURS, THEIRS, OURS._replace(stamp=0)]
-    assert list(map(OverwriteGuard(offset_ms=100).time_of, copies)) == [5000, 5900, 1]
+    assert list(map(OverwriteGuard(offset_ms=100).written_at_ms, copies)) == [5000, 5900, 1]
 
 
 @pytest.mark.parametrize(
@@ -80,9 +80,9 @@ def test_the_time_of_a_copy_is_on_the_clock_of_the_source():
     ],
 )
 def test_which_copies_may_be_deleted_without_inspection(guard, after_ms):
-    assert OverwriteGuard(**guard).unasked_after_ms("key", DELETED) == after_ms
+    assert OverwriteGuard(**guard).unchecked_after_ms("key", DELETED) == after_ms
 
 
 def test_the_shortest_blind_spot_is_dropped_first():
     spots = tuple(BlindSpot(100 * n, 101 * n) for n in range(1, SPOTS_MAX + 1))
-    assert set(spots) - set(add_spot(spots, BlindSpot(1, 2))) == {spots[0]}
+    assert set(spots) - set(add_blind_spot(spots, BlindSpot(1, 2))) == {spots[0]}

@@ -57,7 +57,7 @@ def test_a_verification_compares_tags_and_if_asked_contents(sites, monkeypatch):
     mirror = here.mirror_to(there)
     settle(here)
     there.ask("PUT", "/box/tagged?tagging", TAGS % b"theirs")
-    ask, is_rotten = RemoteBucket.ask, [True]
+    ask, is_rotten = RemoteBucket.request, [True]
 
     async def rot(target, method, key="", query={}, **more):  # noqa: B006
         answer = await ask(target, method, key, query, **more)
@@ -67,7 +67,7 @@ def test_a_verification_compares_tags_and_if_asked_contents(sites, monkeypatch):
             is_rotten.clear()
         return answer
 
-    monkeypatch.setattr(RemoteBucket, "ask", rot)
+    monkeypatch.setattr(RemoteBucket, "request", rot)
     assert here.verify(mirror) == {"tagged": "different"}
     both = dict.fromkeys(("tagged", "rotten"), "different")
     assert here.verify(mirror, depth="content") == both

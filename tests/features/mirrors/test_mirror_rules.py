@@ -11,12 +11,12 @@ from dynamo.errors import CallersFault
 from dynamo.features.mirrors.rules.offer_checks import check_offer
 from dynamo.features.mirrors.rules.offers import (
     Offer,
-    attributes_for,
+    choose_stamp,
+    is_copied_from,
     is_echo,
-    is_from,
-    judge,
+    judge_offer,
+    make_attributes,
     make_offer,
-    stamp_for,
 )
 from dynamo.features.mirrors.rules.version_plan import FOREIGN, MARKER, plan_versions
 from dynamo.kernel.model.documents import Document, join_documents, text_of
@@ -25,13 +25,13 @@ from dynamo.kernel.model.record import make_draft
 
 def take(held, offer, sender, now):
     """Return what a site holds after an offer."""
-    step = judge(held, offer, sender)
+    step = judge_offer(held, offer, sender)
     if step == "join notes":
-        return held.change(b"", attributes_for(offer, sender, held.stamp, now))
+        return held.change(b"", make_attributes(offer, sender, held.stamp, now))
     if step != "replace":
         return held
-    stamp = stamp_for(held, offer)
-    notes = attributes_for(offer, sender, stamp, now)
+    stamp = choose_stamp(held, offer)
+    notes = make_attributes(offer, sender, stamp, now)
     fields = {"etag": offer.etag, "stamp": stamp, "deleted": offer.is_deleted, "notes": notes}
     return make_draft(write=b"", size=0, **fields)
 
@@ -88,11 +88,15 @@ def test_sender_can_retract_a_version_only_explicitly():
     newer = Offer(key="file", version_id="null", stamp=9, etag="bb")
     older = replace(newer, stamp=5, etag="aa")
     held = take(None, newer, "a", 20)
-    assert (is_from(held, "a"), is_from(held, "b")) == (True, False)
-    assert not is_from(held.removal(b"", 21), "a")
-    assert judge(held, older, "a") == judge(held, replace(older, over=8), "a") == "keep newer"
+    assert (is_copied_from(held, "a"), is_copied_from(held, "b")) == (True, False)
+    assert not is_copied_from(held.removal(b"", 21), "a")
+    assert (
+        judge_offer(held, older, "a")
+        == judge_offer(held, replace(older, over=8), "a")
+        == "keep newer"
+    )
     held = take(held, replace(older, over=9), "a", 21)
-    assert (held.stamp, held.etag, judge(held, older, "a")) == (10, "aa", "nothing")
+    assert (held.stamp, held.etag, judge_offer(held, older, "a")) == (10, "aa", "nothing")
 
 
 @pytest.mark.parametrize(

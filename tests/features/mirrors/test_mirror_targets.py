@@ -22,14 +22,14 @@ def sites(monkeypatch):
 
 @pytest.fixture
 def habit(monkeypatch):
-    """Return a decorator for a function that stands in for `RemoteBucket.ask`."""
-    ask = RemoteBucket.ask
+    """Return a decorator for a function that stands in for `RemoteBucket.request`."""
+    ask = RemoteBucket.request
 
     def use(changed):
         def asking(target, method, key="", query={}, **more):  # noqa: B006
             return changed(ask.__get__(target), method, key, query, more)
 
-        monkeypatch.setattr(RemoteBucket, "ask", asking)
+        monkeypatch.setattr(RemoteBucket, "request", asking)
 
     return use
 

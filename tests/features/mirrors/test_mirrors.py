@@ -244,7 +244,7 @@ def test_a_request_that_is_late_does_not_overwrite_a_newer_copy(differing, monke
     here, there = make_sites(1, 1)
     here.mirror_to(there)
     settle(here)
-    late, ask = [], RemoteBucket.ask
+    late, ask = [], RemoteBucket.request
 
     async def hold_back(target, method, *where, **more):
         if method in ("PUT", "POST") and not late:
@@ -252,7 +252,7 @@ def test_a_request_that_is_late_does_not_overwrite_a_newer_copy(differing, monke
             raise DeliveryFailed("No answer came.")
         return await ask(target, method, *where, **more)
 
-    monkeypatch.setattr(RemoteBucket, "ask", hold_back)
+    monkeypatch.setattr(RemoteBucket, "request", hold_back)
     for body in (b"old", b"new"):
         here.put("file", body)
         settle(here)
@@ -277,8 +277,10 @@ def test_mirrored_write_does_not_loop_back(monkeypatch):
     here.mirror_to(there)
     there.mirror_to(here)
     settle(*sites)
-    sent, send = [], replicator.ClusterSync._offer
-    monkeypatch.setattr(replicator.ClusterSync, "_offer", lambda s, o: sent.extend(o) or send(s, o))
+    sent, send = [], replicator.ClusterSync._send_offers
+    monkeypatch.setattr(
+        replicator.ClusterSync, "_send_offers", lambda s, o: sent.extend(o) or send(s, o)
+    )
     here.put("file")
     settle(*sites)
     there.ask("DELETE", "/box/file")

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 import pytest
 
-from dynamo.rest.write_headers import STORED
+from dynamo.rest.write_headers import STORED_HEADERS
 from dynamo.sim.world.reactor import Reactor
 from tests.support.fake_providers import (
     B2,
@@ -36,7 +36,7 @@ class Scene:
     def __init__(self, kind=OtherStore, host=IP) -> None:
         (self.here,) = make_sites(1)
         cluster = self.here.cluster
-        reactor = Reactor(cluster.network.machine("store", IP))
+        reactor = Reactor(cluster.network.add_machine("store", IP))
         cluster.network.names[host] = IP
         self.store, self.url = kind(reactor, cluster.wall), f"http://{host}"
         reactor.listenTCP(80, self.store)
@@ -432,7 +432,7 @@ def test_a_mirror_says_what_its_copies_lack(kind, limits):
     assert scene.verify() == ({"a": "partial"} if limits else {})
 
 
-COPIED_HEADERS = [*(name.decode() for name in STORED), "x-amz-meta-a"]
+COPIED_HEADERS = [*(name.decode() for name in STORED_HEADERS), "x-amz-meta-a"]
 
 
 def test_a_header_that_is_removed_from_a_file_is_removed_from_its_copy():

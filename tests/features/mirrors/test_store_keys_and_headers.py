@@ -7,10 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.features.mirrors.s3_client.header_encoding import (
+    decode_value,
     encode_ascii,
     is_plain,
-    is_same_text,
-    read_text,
+    is_same_header,
 )
 from dynamo.features.mirrors.s3_client.signing import guess_region
 from dynamo.text.keys import read_store_key
@@ -57,5 +57,5 @@ def test_any_header_has_an_ascii_encoding_and_metadata_round_trips(text):
     for name in (b"content-disposition", b"x-amz-meta-a"):
         plain = encode_ascii(name, value)
         assert is_plain(plain)
-        assert is_same_text(name, value, plain)
-    assert "=?" in text or read_text(b"x-amz-meta-a", plain) == text
+        assert is_same_header(name, value, plain)
+    assert "=?" in text or decode_value(b"x-amz-meta-a", plain) == text

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from dynamo.config.schema import KEEP_S
 from dynamo.features.feed.rules.subscriptions import REPLICATION
 from dynamo.features.mirrors.rules.offers import COPIED
-from dynamo.features.mirrors.tombstones import CopiedDeletes
+from dynamo.features.mirrors.tombstones import MirrorTombstonePolicy
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.documents import Document
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
@@ -25,7 +25,7 @@ def tombstone(*notes: Document) -> Record:
 
 def test_only_a_recent_delete_by_a_mirror_is_kept_unless_the_feed_sets_the_time() -> None:
     buckets, copied = Disk().records.buckets, tombstone(Document(COPIED, 1, "site"))
-    needs = CopiedDeletes(buckets).needs_tombstone
+    needs = MirrorTombstonePolicy(buckets).needs_tombstone
     assert needs(BUCKET_ID, b"k", copied, LATE_MS - 1)
     assert not needs(BUCKET_ID, b"k", copied, LATE_MS)
     assert not needs(BUCKET_ID, b"k", tombstone(), DELETED_MS)

@@ -129,7 +129,7 @@ def test_expedited_responses_are_sent_early_and_in_order(ends: Any, size: int) -
     ]
     for answer in answers:
         owner.send(answer)
-        owner.hurry()
+        owner.flush_early()
     other.doRead()
     assert got == (answers[:-1] if size == 10 else [])
     reactor.advance(0)

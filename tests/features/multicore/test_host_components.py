@@ -115,14 +115,14 @@ def test_reserved_port_admits_only_processes_of_its_host() -> None:
     """It also refuses the others while no process listens."""
     api, cluster = free_ports(2)
     address = Address("127.0.0.1", api)
-    with closing(ports.Lanes(2)) as lanes:
+    with closing(ports.SharedListeners(2)) as lanes:
         lanes.add_port(address)
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(address)
         with pytest.raises(ConfigError, match="is in use by another process"):
             check_usable(host_config(2, cluster, api), "n.yaml")
         with pytest.raises(OSError, match=os.strerror(errno.EADDRINUSE)):
-            ports.Lanes(1).add_port(address)
+            ports.SharedListeners(1).add_port(address)
 
 
 def test_connections_queue_for_the_next_process_unless_queue_is_closed() -> None:
@@ -130,16 +130,16 @@ def test_connections_queue_for_the_next_process_unless_queue_is_closed() -> None
     reactor = SimpleNamespace(
         adoptStreamPort=lambda handle, family, _: socket.fromfd(handle, family, 1)
     )
-    with closing(ports.Lanes(1)) as lanes:
+    with closing(ports.SharedListeners(1)) as lanes:
         lanes.add_port(address)
         listen = partial(ports.listen_on_lanes, lanes.handles, [0], reactor, address, None, 5)
         listen().ports[0].close()
         with socket.create_connection(address), listen().ports[0] as second:
             second.accept()[0].close()
-            lanes.shut()
+            lanes.refuse_connections()
             with pytest.raises(ConnectionRefusedError):
                 socket.create_connection(address)
-        lanes.shut()
+        lanes.refuse_connections()
         with listen().ports[0] as third, socket.create_connection(address), third.accept()[0] as c:
             c.setblocking(False)
             with pytest.raises(BlockingIOError):  # The connection is open in both directions.
@@ -209,11 +209,11 @@ def test_an_interrupted_deletion_is_found_and_a_removed_member_keeps_its_data(
         (tmp_path / name).touch()
     (tmp_path / "process-4").mkdir()
     (tmp_path / "process-4" / directories.HANDED_OVER).touch()
-    assert directories.find_used(tmp_path) == {1, 2, 3}
+    assert directories.find_used_indexes(tmp_path) == {1, 2, 3}
     directories.delete(tmp_path / "process-2")
     directories.delete(tmp_path / "process-4")
     kept = directories.set_aside(tmp_path / "process-3")
-    assert directories.find_used(tmp_path) == set()
+    assert directories.find_used_indexes(tmp_path) == set()
     left = {path for path in tmp_path.rglob("*") if path.is_file()}
     assert left == {tmp_path / "process-2/notes", kept / "store/data.mdb"}
 

@@ -11,11 +11,11 @@ from dynamo.kernel.membership.layout.host_processes import GATHER_S
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.storage.state.store_format import (
-    BARRIER,
+    BASE_FORMAT,
+    MULTI_MEMBER_BARRIER,
     PLACEMENT_BARRIER,
     SIZED_MEMBERS,
-    USUAL,
-    format_of,
+    read_format,
 )
 from dynamo.kernel.wire.protocol import (
     CONDITIONAL_WRITES,
@@ -76,7 +76,7 @@ def test_processes_of_a_host_do_not_form_their_own_cluster() -> None:
     first, second = start(cluster, "n2", 2)
     cluster.pass_time(2 * GATHER_S)
     assert (first.view.layout.version, first.actor, second.actor) == (0, "", "")
-    assert second.view.why_not_joined().startswith("This process waits until n2 has found")
+    assert second.view.not_joined_reason().startswith("This process waits until n2 has found")
 
 
 @pytest.mark.long
@@ -85,12 +85,12 @@ def test_missing_process_delays_its_host_only_temporarily() -> None:
     first, _ = start(cluster, "n2", 3, running=2)
     settle(cluster, *names(n1=1, n2=2), seconds=GATHER_S + 10)
     cluster.pass_time(GATHER_S)
-    assert first.view.why_fewer_processes() == (
+    assert first.view.process_shortfall_reason() == (
         "n2 uses 2 of its 3 processes, because n2/3 is not ready. The log of n2 says why."
     )
     cluster.start("n2/3", "n2", node={"processes": 3})
     settle(cluster, *names(n1=1, n2=3))
-    assert first.view.why_fewer_processes() == ""
+    assert first.view.process_shortfall_reason() == ""
 
 
 @pytest.mark.long
@@ -98,7 +98,7 @@ def test_surplus_processes_leave_and_can_rejoin_with_empty_disks() -> None:
     cluster = formed(n1=3, n2=1)
     _, *surplus = start(cluster, "n1", 1, running=3)
     settle(cluster, "n1", "n2")
-    assert all(node.layout_store.out and node.view.has_handed_over for node in surplus)
+    assert all(node.layout_store.has_left and node.view.has_handed_over for node in surplus)
     start(cluster, "n1", 3, running=1)
     for node in surplus:
         cluster.start(node.name, "n1", wipe=True, node={"processes": 3})
@@ -132,7 +132,7 @@ def test_any_process_can_start_or_cancel_host_decommission() -> None:
     settle(cluster, *names(n1=1, n2=2, n3=3))
     ask(cluster, changes(cluster.nodes["n3/3"]).leave())
     settle(cluster, *names(n1=1, n2=2))
-    assert all(cluster.nodes[name].layout_store.out for name in names(n3=3))
+    assert all(cluster.nodes[name].layout_store.has_left for name in names(n3=3))
 
 
 @pytest.mark.long
@@ -140,7 +140,9 @@ def test_two_small_hosts_continue_without_a_large_one() -> None:
     cluster = formed(n1=1, n2=1, n3=5)
     kill(cluster, "n3")
     n1 = cluster.nodes["n1"]
-    made = cluster.run(n1.coordinator.buckets.make("b", BucketProperties(), change=False))
+    made = cluster.run(
+        n1.coordinator.buckets.create_or_update("b", BucketProperties(), change=False)
+    )
     n1.coordinator.replicas.preferences.preference_list(made.bucket.bucket_id, b"k", 3, False)
     assert not n1.coordinator.replicas.preferences.is_isolated
     assert ask(cluster, changes(n1).remove("n3")).removed == tuple(names(n3=5))
@@ -170,7 +172,7 @@ def test_an_empty_host_with_fewer_processes_replaces_a_dead_one() -> None:
     cluster = formed(n1=1, n2=1, n3=3)
     kill(cluster, "n3")
     start(cluster, "n3", 2, running=3, wipe=True)
-    cluster.until(lambda: cluster.nodes["n3/3"].layout_store.out, "the third process has left")
+    cluster.until(lambda: cluster.nodes["n3/3"].layout_store.has_left, "the third process has left")
     settle(cluster, *names(n1=1, n2=1, n3=2))
 
 
@@ -189,7 +191,7 @@ def test_further_processes_stay_unseen_until_all_members_run_this_release() -> N
     cluster.pass_time(2 * GATHER_S)
     assert n2.view.joined
     assert set(n1.liveness()) == {"n2"}
-    assert n2.view.why_fewer_processes() == (
+    assert n2.view.process_shortfall_reason() == (
         "n2 uses 1 of its 2 processes until all members run this release. Upgrade n1."
     )
     cluster.start("n1", "n2")
@@ -205,12 +207,12 @@ def test_an_earlier_release_is_rejected_only_while_a_host_has_several_members() 
     assert not older.view.joined
     assert n2.view.protocol.is_refused("n3")
     assert n2.with_release(n2.identity.info()).speaks == (HOSTS_AND_FEEDS, SPEAKS[1])
-    assert n2.engine.view().get("meta", BARRIER) is not None
-    assert format_of(n2.engine.view()) == USUAL
+    assert n2.engine.view().get("meta", MULTI_MEMBER_BARRIER) is not None
+    assert read_format(n2.engine.view()) == BASE_FORMAT
 
     start(cluster, "n1", 1, running=2)
     settle(cluster, "n1", "n2", "n3")
-    assert n2.engine.view().get("meta", BARRIER) is None
+    assert n2.engine.view().get("meta", MULTI_MEMBER_BARRIER) is None
     assert n2.view.protocol.oldest == FORWARDED_WRITES
 
 
@@ -220,13 +222,13 @@ def test_disk_sizes_wait_until_release_0_3_0_is_gone_and_then_bar_it() -> None:
     first = cluster.nodes["n1"]
     cluster.start("n2", "n1", speaks=before)
     settle(cluster, "n1", "n2")
-    first.kernel.env.disks.listed = (HostDisk(0, 1000, 0),)
+    first.kernel.env.disks.entries = (HostDisk(0, 1000, 0),)
     cluster.pass_time(5)
     assert not first.view.layout.has_disks
 
     upgraded = cluster.start("n2", "n1")
     cluster.until(lambda: upgraded.view.ring.members[0].size == 1000, "n1 has its size")
-    assert format_of(upgraded.engine.view()) == SIZED_MEMBERS
+    assert read_format(upgraded.engine.view()) == SIZED_MEMBERS
     assert not upgraded.view.layout.balances_fragments
     older = cluster.start("n3", "n1", speaks=before)
     cluster.pass_time(10)
@@ -239,7 +241,7 @@ def test_a_cluster_created_with_disks_balances_fragments_and_keeps_release_0_4_0
     cluster = GossipCluster(1)
     for name, seed in (("n1", "n2"), ("n2", "n1"), ("n3", "n1")):
         node = cluster.start(name, seed)
-        node.kernel.env.disks.listed = (HostDisk(0, 1000, 0),)
+        node.kernel.env.disks.entries = (HostDisk(0, 1000, 0),)
         if name == "n2":
             settle(cluster, "n1", "n2")
     settle(cluster, "n1", "n2", "n3")

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from dynamo.config.first_start import prepare
+from dynamo.config.first_start import prepare_secrets
 from dynamo.config.member_settings import member_config
 from dynamo.features.multicore import member
 from dynamo.features.multicore.directories import is_handed_over
@@ -49,9 +49,9 @@ def test_a_process_that_has_left_the_ring_reports_it_at_its_next_start(
         node = makeNode(
             config, reactor=reactor, rng=Random(0), wall_clock=float, open_disk=lambda: disk
         )
-        start = Start(prepare(host, os.urandom), 1, False, "token")
+        start = Start(prepare_secrets(host, os.urandom), 1, False, "token")
         with pytest.raises(SystemExit, match="0"):
-            member.Member(node, start, reactor, Mock(report=reports.append)).start()
+            member.SupervisedMember(node, start, reactor, Mock(report=reports.append)).start()
     finally:
         disk.engine.close()
         now(disk.stop())

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.config import build
-from dynamo.config.first_start import prepare
+from dynamo.config.first_start import prepare_secrets
 from dynamo.features.multicore import supervisor_messages as messages
 from dynamo.features.multicore import supervisor_pickles
 from dynamo.features.multicore.supervisor_codec import (
@@ -60,7 +60,7 @@ for each in (start, DiskNews(disks), Retire(), Listen((1,)), RollCall(2), LogFau
 
 @pytest.fixture
 def commands(tmp_path):
-    host = prepare(build(SETTINGS, base=tmp_path, host_name="n1"), bytes)
+    host = prepare_secrets(build(SETTINGS, base=tmp_path, host_name="n1"), bytes)
     own_disk = messages.OwnDisk(Path("/mnt"), "id")
     return [
         messages.Start(host, 1, True, "token", (DISK,), own_disk, ((("::1", 9001), [5, 6]),)),

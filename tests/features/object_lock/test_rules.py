@@ -7,11 +7,11 @@ import pytest
 from dynamo.features.object_lock.rules import (
     DefaultRetention,
     Retention,
-    can_change,
+    can_change_retention,
     default_retention,
     encode_lock,
+    lock_reason,
     retention_of,
-    why_locked,
 )
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.documents import make_documents
@@ -42,12 +42,12 @@ def test_a_version_is_locked_until_its_date(
 ) -> None:
     held = version(**{RETENTION: retention.encode()})
     assert retention_of(held) == retention
-    assert bool(why_locked(held, now_ms, bypass=bypass)) == is_locked
+    assert bool(lock_reason(held, now_ms, bypass=bypass)) == is_locked
 
 
 def test_a_legal_hold_locks_without_a_date() -> None:
     for text, is_locked in (("ON", True), ("OFF", False)):
-        assert bool(why_locked(version(legal_hold=text), 0, bypass=True)) == is_locked
+        assert bool(lock_reason(version(legal_hold=text), 0, bypass=True)) == is_locked
 
 
 @pytest.mark.parametrize(
@@ -68,9 +68,9 @@ def test_a_retention_can_only_become_stricter(
     old: Retention | None, new: Retention | None, plain: bool, bypassed: bool
 ) -> None:
     """A client that may bypass the governance mode can also weaken that one."""
-    assert can_change(old, new, 50, bypass=False) == plain
-    assert can_change(old, new, 50, bypass=True) == bypassed
-    assert can_change(old, new, 100, bypass=False)
+    assert can_change_retention(old, new, 50, bypass=False) == plain
+    assert can_change_retention(old, new, 50, bypass=True) == bypassed
+    assert can_change_retention(old, new, 100, bypass=False)
 
 
 def test_new_files_get_the_default_of_their_bucket() -> None:
@@ -83,4 +83,4 @@ def test_new_files_get_the_default_of_their_bucket() -> None:
     default = DefaultRetention("COMPLIANCE", "Years", 2)
     properties = plain.with_documents(1, {LOCK: encode_lock(default)})
     assert default_retention(properties) == default
-    assert default.begin(5) == Retention("COMPLIANCE", 5 + 730 * 86_400_000)
+    assert default.retention_from(5) == Retention("COMPLIANCE", 5 + 730 * 86_400_000)

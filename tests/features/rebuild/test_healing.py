@@ -68,7 +68,7 @@ def test_random_outages_lose_and_resurrect_nothing(seed):
 def test_a_node_that_was_cut_off_sets_aside_its_own_purged_and_unreplicated_writes():
     """Its process has begun an actor epoch, whose writes a restored node would keep."""
     cluster = OperatedHealing()
-    cluster.world.node("n4").node_state.distinguish_writes(77)
+    cluster.world.node("n4").node_state.start_precautionary_epoch(77)
     cluster.run(1)
     own = [f"b/own{number}" for number in range(8)]
     for path in own:
@@ -96,7 +96,7 @@ def test_a_node_that_has_missed_no_purge_brings_its_writes_back():
     assert cluster.world.hosts["n1"].drive.view().get("meta", EVICTION_BARRIER)
     cluster.reconnect(links)
     cluster.await_ring(cluster.world.names)
-    cluster.until(lambda: cluster.served(1, ["b/alone"]), "The write did not return")
+    cluster.wait_until(lambda: cluster.served(1, ["b/alone"]), "The write did not return")
     assert not cluster.list_set_aside()
     assert not cluster.world.hosts["n1"].drive.view().get("meta", EVICTION_BARRIER)
 
@@ -108,7 +108,7 @@ def test_a_node_that_returns_during_the_rebuild_cancels_it():
         cluster.world.node(name).background.runner.pause("transfer")
     version = cluster.layout.version
     cluster.fail("n4")
-    cluster.until(lambda: cluster.layout.evicted, "n4 was not evicted")
+    cluster.wait_until(lambda: cluster.layout.evicted, "n4 was not evicted")
     cluster.revive("n4")
     cluster.await_ring(cluster.world.names)
     assert cluster.layout.version == version + 2
@@ -118,7 +118,7 @@ def test_a_node_that_returns_during_the_rebuild_cancels_it():
         cluster.revive(name)
     cluster.run(1.9 * REBUILD_AFTER_S)
     assert not cluster.layout.evicted, "the second wait is twice as long, also after a restart"
-    cluster.until(lambda: cluster.layout.evicted, "n4 was not evicted again")
+    cluster.wait_until(lambda: cluster.layout.evicted, "n4 was not evicted again")
 
 
 @pytest.mark.long
@@ -135,7 +135,7 @@ def test_an_operators_removal_is_final(is_rebuilt):
     else:
         runner = cluster.world.node("n1").background.runner
         runner.pause("transfer")
-        cluster.until(lambda: cluster.layout.evicted, "n4 was not evicted")
+        cluster.wait_until(lambda: cluster.layout.evicted, "n4 was not evicted")
         cluster.run(2)
         removal = request_bytes(b"POST", b"/v1/cluster/remove", [], b'{"name": "n4"}')
         assert cluster.send(1, removal).status == 202
@@ -143,7 +143,7 @@ def test_an_operators_removal_is_final(is_rebuilt):
         cluster.await_ring(cluster.list_without("n4"))
     assert "evicted" not in cluster.say("doctor")
     cluster.revive("n4")
-    cluster.until(lambda: not cluster.is_running(4), "n4 did not stop")
+    cluster.wait_until(lambda: not cluster.is_running(4), "n4 did not stop")
     assert not cluster.world.start("n4")
     assert cluster.served() == PATHS
 
@@ -159,7 +159,7 @@ def test_a_pause_survives_a_restart_and_a_clock_jump_and_ends_by_itself():
         cluster.revive(name)
     cluster.run(REBUILD_AFTER_S)
     for host in cluster.world.hosts.values():
-        host.wall.jump(86400)
+        host.wall_clock.jump(86400)
     cluster.run(2 * REBUILD_AFTER_S)
     assert "are paused for another" in cluster.say("status")
     cluster.say("rebuild pause 10s")

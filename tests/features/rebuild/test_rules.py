@@ -5,17 +5,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.features.rebuild.rules.decision import Outage, OutageFindings, why_wait
-from dynamo.features.rebuild.rules.downtime import MEMORY_MS, STEP_MAX_S, Downtimes
-from dynamo.kernel.ring.layout.layout import NONE, count_hosts, with_member
-from dynamo.kernel.ring.layout.paxos import given_up
+from dynamo.features.rebuild.rules.decision import Outage, OutageFindings, wait_reason
+from dynamo.features.rebuild.rules.downtime import HISTORY_MS, STEP_MAX_S, Downtimes
+from dynamo.kernel.ring.layout.layout import NONE, count_hosts, with_host_members
+from dynamo.kernel.ring.layout.paxos import exempt_acceptors
 from dynamo.kernel.ring.ring import Ring, RingMember
 
 
 def layout_in(zones):
     """Return a layout with one host for each letter, which is its zone."""
     members = [RingMember(f"n{number}", zone) for number, zone in enumerate(zones, 1)]
-    return NONE.found_cluster(members, birth=1)
+    return NONE.bootstrap(members, birth=1)
 
 
 def layout_with_disks(hosts):
@@ -26,7 +26,7 @@ def layout_with_disks(hosts):
             [(f"n{number}", 0), (f"n{number}/2", 100), (f"n{number}/3", 100)]
         )
     ]
-    return NONE.found_cluster(members, birth=1)
+    return NONE.bootstrap(members, birth=1)
 
 
 def outage_of(layout, *down, copies=3, **facts):
@@ -41,7 +41,7 @@ def after_eviction(layout, *units):
 
 def reason_for(layout, *down, **facts):
     outage = outage_of(layout, *down, **facts)
-    return why_wait(outage, outage.list_units())
+    return wait_reason(outage, outage.list_units())
 
 
 @pytest.mark.parametrize(
@@ -121,7 +121,7 @@ def test_a_disk_is_evicted_alone_and_the_last_one_with_its_host():
 def test_the_findings_decide(change, words):
     findings = OutageFindings(votes=3, silent=frozenset(["n5"]), usage=0.9)
     outage = outage_of(layout_in("aaaaa"), "n5")
-    reason = why_wait(outage, ("n5",), attrs.evolve(findings, **change))
+    reason = wait_reason(outage, ("n5",), attrs.evolve(findings, **change))
     assert words in reason
     assert bool(reason) == bool(words)
 
@@ -137,7 +137,7 @@ def test_a_member_stays_evicted_until_it_rejoins_or_is_removed():
     assert done.is_evicted("n4")
     assert not done.knows("n4")
     for layout in (pending, done):
-        assert not layout.change(with_member(layout.next_members, start.members[-1])).evicted
+        assert not layout.change(with_host_members(layout.next_members, start.members[-1])).evicted
         final = layout.remove_hosts(["n4"])
         assert (final.version, final.stage) == (layout.version + 1, layout.stage)
         assert not final.evicted
@@ -152,8 +152,8 @@ def test_the_evicted_disks_of_a_host_end_with_its_removal():
 
 def test_only_an_operator_exempts_an_acceptor():
     layout = layout_in("aaaa")
-    assert given_up(layout.remove_hosts(["n4"]), layout.hosts, lambda name: False) == {"n4"}
-    assert not given_up(layout.evict(["n4"]), layout.hosts, lambda name: False)
+    assert exempt_acceptors(layout.remove_hosts(["n4"]), layout.hosts, lambda name: False) == {"n4"}
+    assert not exempt_acceptors(layout.evict(["n4"]), layout.hosts, lambda name: False)
 
 
 # The countdown.
@@ -182,5 +182,5 @@ def test_a_flapping_member_is_evicted_only_a_few_times():
         if downtimes.list_due():
             downtimes.history = downtimes.history.add(["n1"], 1000 * second)
             downtimes.reset("n1")
-    assert downtimes.history.without_expired(MEMORY_MS).count("n1") == 3
-    assert downtimes.history.without_expired(2 * MEMORY_MS).count("n1") == 0
+    assert downtimes.history.without_expired(HISTORY_MS).count("n1") == 3
+    assert downtimes.history.without_expired(2 * HISTORY_MS).count("n1") == 0

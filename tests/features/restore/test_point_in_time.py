@@ -13,7 +13,7 @@ import pytest
 from dynamo.features.restore import service
 from dynamo.features.versioning import version_counts
 from dynamo.features.versioning.version_changes import update_attributes
-from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S
+from dynamo.kernel.coordinator.buckets.bucket_totals import CACHE_S
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.storage.facts import write_fact
 from tests.features.restore.test_restore import Box
@@ -40,7 +40,7 @@ def remove(box, key, place):
 
 
 def count(box):
-    box.s3.cluster.pass_time(FRESH_S)
+    box.s3.cluster.pass_time(CACHE_S)
     told = box.json("GET", "")
     assert told["exact"]
     return told["objects"], told["bytes"]

@@ -76,7 +76,7 @@ class Box:
 @pytest.mark.long
 def test_deleted_prefix_is_listed_and_restored_in_batches(monkeypatch):
     monkeypatch.setattr(service, "CHANGED_MAX", 2)
-    monkeypatch.setattr(contents, "PAGE", 2)
+    monkeypatch.setattr(contents, "PAGE_SIZE", 2)
     box, large = Box(3), bytes(range(256)) * 1000
     box.write(a__1=b"old", a__2=large, a__b__3=b"", ab=b"other", kept__x=b"x", kept__y=b"y")
     box.write(a__1=b"new")

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from dynamo.features.access.rules.entries import ALL_BUCKETS, KeyPolicy, Right, StoredKey
 from dynamo.features.rollback import rules
 from dynamo.kernel.model.formats.entries import REMOTE_PREFIX, WEBHOOK_PREFIX
-from dynamo.kernel.storage.state.store_format import FORMATS, USUAL
+from dynamo.kernel.storage.state.store_format import BASE_FORMAT, FORMATS
 from tests.support.cluster import API_PORT
 from tests.support.s3 import S3Cluster
 
@@ -28,7 +28,7 @@ def oldest(s3):
 
 
 def test_each_store_format_has_a_release():
-    assert set(rules.BY_FORMAT) == {number for number in FORMATS if number >= USUAL}
+    assert set(rules.BY_FORMAT) == {number for number in FORMATS if number >= BASE_FORMAT}
 
 
 @pytest.mark.long

@@ -11,16 +11,16 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
 from dynamo.errors import QuorumNotMet
-from dynamo.features.s3.error_responses import answer_error
+from dynamo.features.s3.error_responses import xml_error_response
 from dynamo.features.s3.keepalive_responses import KEEPALIVE_S, respond_with_keepalive
-from dynamo.features.s3.xml import xml_answer
-from dynamo.http.errors import Answer
+from dynamo.features.s3.xml import xml_response
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import site
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Upload
-from dynamo.kernel.model.formats.upload_names import list_key, marker, parts_prefix
+from dynamo.kernel.model.formats.upload_names import list_key, marker_key, parts_prefix
 from tests.support.cluster import Body
 from tests.support.http import Client, logged_errors, request_bytes
 from tests.support.rest import Calls
@@ -35,12 +35,12 @@ class Slow:
     app = ApiRoutes()
 
     def __init__(self) -> None:
-        self.outcome = Deferred[Answer]()
+        self.outcome = Deferred[HttpResponse]()
 
     @app.route("/")
-    async def serve(self, request: Request) -> Answer | None:
+    async def serve(self, request: Request) -> HttpResponse | None:
         return await respond_with_keepalive(
-            request, self.outcome, lambda e: answer_error(e, "/", "id")
+            request, self.outcome, lambda e: xml_error_response(e, "/", "id")
         )
 
 
@@ -59,7 +59,7 @@ def test_a_slow_response_keeps_its_connection_alive(fails: bool) -> None:
     if fails:
         slow.outcome.errback(QuorumNotMet("write", 1, 2))
     else:
-        slow.outcome.callback(xml_answer("Done", ()))
+        slow.outcome.callback(xml_response("Done", ()))
     body = unchunked(client.wire.value().partition(b"\r\n\r\n")[2])
     found = ElementTree.fromstring(body)
     assert found.findtext("Code") == ("SlowDown" if fails else None)
@@ -114,7 +114,7 @@ class Race:
         async def put_and_end(node: Coordinator, bucket: str, key: str, *args: Any, **more: Any):
             written = await put(node, bucket, key, *args, **more)
             if key == self.part:
-                await node.delete(bucket, marker("k", self.id), options=more["options"])
+                await node.delete(bucket, marker_key("k", self.id), options=more["options"])
             await self.answer
             return written
 
@@ -126,7 +126,7 @@ class Race:
         delete = Coordinator.delete
 
         async def store_and_delete(node: Coordinator, bucket: str, key: str, **more: Any):
-            if key == marker("k", self.id):
+            if key == marker_key("k", self.id):
                 for late in (self.part, self.list):
                     await node.put(bucket, late, Upload(body=Body(b"x")), options=more["options"])
                 await self.answer

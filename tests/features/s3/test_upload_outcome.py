@@ -164,7 +164,7 @@ def test_a_lifecycle_abort_never_damages_a_completed_object(store, lead_ms) -> N
     elif lead_ms > 0:
         responses = store.begin_sending(upload.completion(parts))
         store.cluster.pass_time(lead_ms / 1000)
-    abort = Deferred.fromCoroutine(expiry.abandon_upload(BUCKET, key, upload.id, begun_ms=0))
+    abort = Deferred.fromCoroutine(expiry.abort_upload(BUCKET, key, upload.id, initiated_ms=0))
     if lead_ms == -6:
         store.cluster.pass_time(-lead_ms / 1000)
         responses = store.begin_sending(upload.completion(parts))

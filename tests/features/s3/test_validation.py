@@ -13,7 +13,7 @@ import pytest
 from dynamo.features.s3.api import OPERATIONS
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.validation.documents import SCHEMAS, read_children
-from dynamo.features.s3.xml import parse
+from dynamo.features.s3.xml import parse_xml
 from tests.support.logs import hearing
 from tests.support.s3 import API_PORT, S3Cluster
 from tests.support.s3_users import Users
@@ -158,9 +158,9 @@ def test_an_unknown_element_is_removed_unless_it_is_in_a_rule_or_a_value(root: s
         document = nested(path, "<Invented/>")
         if "" in read_children(SCHEMAS[root].get(path[-1], ".")):
             with pytest.raises(S3Error, match="Invented"):
-                parse(document, root)
+                parse_xml(document, root)
         else:
-            assert [each.tag for each in parse(document, root).iter()] == list(path)
+            assert [each.tag for each in parse_xml(document, root).iter()] == list(path)
 
 
 @pytest.mark.parametrize(
@@ -176,7 +176,7 @@ def test_an_unknown_element_is_removed_unless_it_is_in_a_rule_or_a_value(root: s
 )
 def test_a_mistyped_restriction_is_rejected(path: str, inner: str) -> None:
     with pytest.raises(S3Error):
-        parse(nested(tuple(path.split("/")), inner), path.partition("/")[0])
+        parse_xml(nested(tuple(path.split("/")), inner), path.partition("/")[0])
 
 
 def test_the_schemas_cover_the_aws_model(aws_operations: list[Any]) -> None:

@@ -49,7 +49,7 @@ class Store(ServedCluster):
             )
 
     def chunks(self, name):
-        return self.world.hosts[name].drive._shelves
+        return self.world.hosts[name].drive._chunk_files
 
     def rot(self, *names):
         with self:
@@ -66,7 +66,9 @@ class Store(ServedCluster):
 def store(monkeypatch):
     # The nodes' own addresses exist only in the simulation.
     monkeypatch.setattr("dynamo.client.session.Session.client_of", lambda self, *_: self.client())
-    monkeypatch.setattr(NodeList, "others", lambda self, silent: list({self.current} - silent))
+    monkeypatch.setattr(
+        NodeList, "failover_urls", lambda self, silent: list({self.current} - silent)
+    )
     cluster = Store()
     cluster.open()
     yield cluster

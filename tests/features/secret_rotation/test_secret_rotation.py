@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from dynamo.config import Config
 from dynamo.config.first_start import Preparation, with_secret
 from dynamo.config.secret_folder import SecretFolder
-from dynamo.errors import Refused
+from dynamo.errors import OperationRefused
 from dynamo.features.encryption.rules.sealing import unwrap
 from dynamo.features.secret_rotation.rules import ACCEPT, DROP, USE
 from dynamo.sim.shell import Cluster
@@ -57,9 +57,9 @@ class Rotating(Cluster):
         new = (self.folder / "n2/secrets/cluster").read_text().strip()
         for name in names:
             keys = self.world.node(name).access_setup.keys
-            assert self.part(name).own.present.secrets == (new,) != (OLD,)
+            assert self.part(name).own.current.secrets == (new,) != (OLD,)
             assert keys.secret_of(self.key.id, 0) == self.key.secret
-            assert all(unwrap(each, [new]) for each in keys.sealing._stored.values())
+            assert all(unwrap(each, [new]) for each in keys.sealing._wrapped_keys.values())
         return new
 
 
@@ -115,7 +115,7 @@ def test_a_node_that_is_left_out_needs_the_new_secret_by_hand(cluster: Rotating)
     cluster.kill("n1")
     cluster.run(10)
     for without, why in (((), "no response from n1"), (("n3",), "n3 is up"), (("n9",), "no node")):
-        with pytest.raises(Refused, match=why):
+        with pytest.raises(OperationRefused, match=why):
             cluster.begin(*without)
     cluster.begin("n1")
     cluster.reach(DROP)
@@ -126,11 +126,11 @@ def test_a_node_that_is_left_out_needs_the_new_secret_by_hand(cluster: Rotating)
     assert cluster.part("n1").latest is None
     cluster.kill("n1")
     cluster.world._settings["cluster"]["secret"] = new
-    cluster.world.reweigh("n1", 1.0)
+    cluster.world.set_weight("n1", 1.0)
     cluster.start("n1")
     cluster.run(10)
     cluster.check_end(*NAMES)
-    assert cluster.part("n1").own.present.for_clients == OLD
+    assert cluster.part("n1").own.current.for_clients == OLD
 
 
 @pytest.mark.long
@@ -158,7 +158,7 @@ def test_a_node_that_cannot_store_the_secret_holds_the_change_up(cluster: Rotati
 def readable_by(cluster: Rotating, name: str) -> set[str]:
     """Return the secrets that a node has, or could decrypt from its copy of the entry."""
     part = cluster.part(name)
-    change, own = part.latest, part.own.present
+    change, own = part.latest, part.own.current
     sealed = (change.sealed_new, change.sealed_for_clients, *change.sealed_linked)
     return {*own.secrets, *own.former, part._delivered, *map(part._unseal, sealed)}
 
@@ -196,7 +196,7 @@ def test_a_secret_that_a_node_had_before_its_exclusion_is_replaced(
     cluster.begin()
     cluster.reach(step)
     assert cluster.world.run_until(
-        lambda: len(cluster.part("n1").own.present.secrets) == 2, 0.001, 5
+        lambda: len(cluster.part("n1").own.current.secrets) == 2, 0.001, 5
     )
     exposed = readable_by(cluster, "n1")
     cluster.kill("n1")
@@ -219,7 +219,7 @@ def test_exclusion_is_rejected_while_a_recipient_runs_an_older_release(
     monkeypatch.setattr(
         cluster.world.node("n2").view.protocol, "version_of", {"n1": 5, "n2": 6, "n3": 5}.get
     )
-    with pytest.raises(Refused, match=r"upgrade n1 to release 0\.5"):
+    with pytest.raises(OperationRefused, match=r"upgrade n1 to release 0\.5"):
         cluster.begin("n3")
 
 
@@ -230,7 +230,7 @@ def test_each_authority_stays_valid_until_it_is_dropped(cluster: Rotating) -> No
         cluster.begin()
         cluster.reach(DROP)
         secrets.append(cluster.check_end(*NAMES))
-    assert own.present.certificate_secrets(own.present.secrets) == (*secrets,)
+    assert own.current.certificate_secrets(own.current.secrets) == (*secrets,)
     finish(cluster.world, cluster.part("n2").drop_authority())
     cluster.run(1)
-    assert own.present.certificate_secrets(own.present.secrets) == (secrets[-1],)
+    assert own.current.certificate_secrets(own.current.secrets) == (secrets[-1],)

@@ -14,7 +14,13 @@ from dynamo.config import ConfigError
 from dynamo.config.client_certificates import client_authorities, issue_chain
 from dynamo.config.rotated_secrets import RotatedSecrets
 from dynamo.config.secret_folder import SecretFolder
-from dynamo.features.secret_rotation.rules import ACCEPT, DROP, SecretChange, fingerprint, follow
+from dynamo.features.secret_rotation.rules import (
+    ACCEPT,
+    DROP,
+    SecretChange,
+    fingerprint,
+    secrets_for_step,
+)
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -25,10 +31,12 @@ def test_members_accept_each_other_whenever_they_hear_of_a_step_or_restart(seed:
         change = SecretChange(ACCEPT, fingerprint(old), fingerprint(new), b"", b"")
         while change.step <= DROP:
             states.append((change, "" if change.step == DROP else new))
-            while not all(change.is_taken(tuple(map(fingerprint, m.secrets))) for m in members):
+            while not all(
+                change.is_step_complete(tuple(map(fingerprint, m.secrets))) for m in members
+            ):
                 at = rng.randrange(3)
                 heard = rng.choice([states[-1], rng.choice(states)])
-                own = members[at] = follow(members[at], *heard, "s0")
+                own = members[at] = secrets_for_step(members[at], *heard, "s0")
                 assert own.apply(["s0"]) == own.secrets, "a start with the first settings"
                 assert all(one.secrets[0] in other.secrets for one in members for other in members)
             change = change.advance()
@@ -46,7 +54,7 @@ def test_rotation_is_incomplete_until_cluster_file_has_the_new_secret(
 ) -> None:
     folder, using = SecretFolder(tmp_path), RotatedSecrets(("new", "old"), ("old",))
     folder.write_rotated(using)
-    (folder.where / "cluster").mkdir()
+    (folder.path / "cluster").mkdir()
     with pytest.raises(ConfigError):
         folder.write_rotated(RotatedSecrets(("new",), ("old",)))
     assert folder.read_rotated() == using
@@ -96,5 +104,5 @@ def test_the_authorities_suit_keytool_go_and_nss() -> None:
 def test_a_host_that_joins_after_an_exclusion_is_not_a_recipient() -> None:
     change = SecretChange(ACCEPT, b"old", b"new", b"sealed", b"").exclude("c", "abc")
     assert (change.new, change.sealed_new) == (b"", b"")
-    assert change.excluded_of("abcd") == ("c", "d")
+    assert change.list_excluded("abcd") == ("c", "d")
     assert change.exclude("b", "abcd").recipients == ("a",)

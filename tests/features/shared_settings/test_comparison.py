@@ -93,7 +93,7 @@ def test_tokens_are_compared_unless_a_digest_would_reveal_them(secret, token, is
     cluster.until(cluster.whole, "n2 is back")
     says = "The setting cluster.metrics_token differs: secret value 1 on n1; secret value 2 on n2."
     assert [problem.says for problem in differences(cluster).values()] == [says] * is_compared
-    report = node.features.settings.exchange.own.build()
+    report = node.features.settings.exchange.reporter.build()
     assert bool(report.values["cluster.metrics_token"]) == is_compared
     assert not any(word.encode() in msgspec.json.encode(report) for word in (token[::-1], SECRET))
 

@@ -57,7 +57,7 @@ def test_a_replacement_serves_nobody_before_it_requires_keys(markers, monkeypatc
     assert s3.ask("GET", "/readyz", at="n2", port=API_PORT).status == 503
     assert is_restart_requested(markers.data_dir)
     s3.cluster.nodes["n1"].kill()
-    assert s3.cluster.start("n2", "n1", access=None).features.access.asks_for_keys
+    assert s3.cluster.start("n2", "n1", access=None).features.access.requires_keys
 
 
 @pytest.mark.parametrize("is_older", [False, True])

@@ -30,8 +30,8 @@ TOMBSTONE = FILE.put(None, actor="z", stamp=2, latest=True)
 @pytest.fixture(autouse=True)
 def small_batches(monkeypatch):
     monkeypatch.setattr(file_scan, "RUN_MIN", 4)
-    monkeypatch.setattr(scans, "FETCH", 4)
-    monkeypatch.setattr("dynamo.features.versioning.reader.FETCH", 4)
+    monkeypatch.setattr(scans, "FETCH_KEYS", 4)
+    monkeypatch.setattr("dynamo.features.versioning.reader.FETCH_KEYS", 4)
     monkeypatch.setattr(skipping_scan, "UNLISTED_MIN", 2)
     monkeypatch.setattr(export, "LISTED_MAX", 16)
     monkeypatch.setattr(version_counts, "REMEMBERED_MIN", 2)
@@ -169,7 +169,7 @@ def test_counts_stay_exact_although_jobs_are_rolled_back(seed):
                 draft = version and make_draft(write=b"w", size=0, etag="")
                 record = EMPTY.put(draft, actor=f"a{step}", stamp=step, latest=True)
                 merging = bucket_id, version_key(stamp).encode(), record, True
-                record_jobs.merge(txn, effects, records.chunks, merging)
+                record_jobs.merge_record(txn, effects, records.chunks, merging)
             if must_fail:
                 raise ZeroDivisionError
 

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 
-from dynamo.errors import NoSuchFile, QuorumNotMet, Replaced
+from dynamo.errors import NoSuchFile, QuorumNotMet, ResultReplaced
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.features.versioning.version_changes import (
@@ -192,7 +192,7 @@ def test_a_retried_write_does_not_resurrect_a_version_that_was_deleted(how: str)
     bucket = VersionedBucket()
     done = bucket.cluster.wait(begin_try(bucket, "n1", first=True))
     delete_for_good(bucket, done.version_id, how)
-    with pytest.raises(Replaced):
+    with pytest.raises(ResultReplaced):
         bucket.cluster.wait(begin_try(bucket, "n3"))
     assert bucket.page().versions == ()
 
@@ -388,7 +388,7 @@ def test_a_retried_change_of_tags_does_not_undo_a_newer_one(first: bool) -> None
     bucket.put("k", b"x")
     bucket.tag("k", "old", attempt=attempt)
     bucket.tag("k", "new")
-    with suppress(Replaced):
+    with suppress(ResultReplaced):
         bucket.tag("k", "old", attempt=attempt)
     (version,) = bucket.get("k").record.siblings()
     assert text_of(version.notes, "tags") == "new"

@@ -261,7 +261,7 @@ def test_a_target_that_fails_its_check_is_shown_although_nothing_waits(monkeypat
 
     store = Hooked()
     with monkeypatch.context() as patch:
-        patch.setattr(WebhookSender, "check", fail)
+        patch.setattr(WebhookSender, "probe_target", fail)
         store.notify(rule())
         store.settle(15)
         assert (store.status()["state"], store.status()["last_error"]) == ("failing", "It is gone.")

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.features.website.rules import Redirect, RedirectRule, VisitedUrl, location_of
+from dynamo.features.website.rules import Redirect, RedirectRule, RequestUrl, redirect_location
 from tests.support.s3 import ADMIN, API_PORT, Answer, S3Cluster, request_of
 from tests.support.signing import Signer
 
@@ -226,9 +226,9 @@ _PATHS = st.text("/\\.a@:?#%\r\n\t é", max_size=8)
 
 @given(key=_PATHS, query=_PATHS, prefix=st.sampled_from([None, "", "/", "new/"]))
 def test_a_visitor_cannot_make_a_redirect_lead_to_another_host(key, query, prefix) -> None:
-    asked = VisitedUrl("https", "site.example", key, query)
+    asked = RequestUrl("https", "site.example", key, query)
     for to in (Redirect(prefix=prefix), Redirect("site.example", prefix=prefix)):
-        location = location_of(RedirectRule(to), asked)
+        location = redirect_location(RedirectRule(to), asked)
         assert location.isascii()
         assert location.isprintable()
         whole = urljoin("https://site.example/", location.replace("\\", "/"))

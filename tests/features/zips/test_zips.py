@@ -17,7 +17,7 @@ from dynamo.errors import MissingChunks, Overloaded
 from dynamo.features.zips import api, service, spooled_bytes
 from dynamo.http.spool import SLOT_BYTES, Spool
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from tests.support.cluster import API_PORT
 from tests.support.http import Client
 from tests.support.s3 import ADMIN, LOOPBACK, MIB, customer_key, request_of
@@ -88,7 +88,7 @@ def users() -> Users:
 
 
 def test_a_folder_has_all_its_files_and_no_others(users: Users, monkeypatch) -> None:
-    monkeypatch.setattr(service, "PAGE", 2)
+    monkeypatch.setattr(service, "PAGE_SIZE", 2)
     files = {"ü/a": b"one", "ü/empty/": b"", "ü/large": LARGE, "ü/sub/b": b"", "ü/z": b"z"}
     folder = Folder(users, {f"top/{key}": body for key, body in files.items()} | {"top/üb": b"no"})
     folder.put("top/ü/z", b"secret", {"x-amz-server-side-encryption": "AES256"})
@@ -222,7 +222,7 @@ def test_too_many_downloads_are_rejected_until_one_ends(users: Users, monkeypatc
 
 
 def test_spooled_bytes_wait_on_disk_and_give_their_space_back(tmp_path: Path) -> None:
-    spool, got = Spool(tmp_path, run_here, os.urandom), list[bytes]()
+    spool, got = Spool(tmp_path, run_inline, os.urandom), list[bytes]()
     pieces = [
         bytes([number]) * (SLOT_BYTES // 2) for number in range(2 * spooled_bytes.IN_MEMORY_MAX + 3)
     ]
@@ -234,7 +234,7 @@ def test_spooled_bytes_wait_on_disk_and_give_their_space_back(tmp_path: Path) ->
         try:
             for piece in pieces:
                 await waiting.add(piece)
-            await waiting.pass_to(take)
+            await waiting.write_to(take)
         except Overloaded:
             return "refused"
         finally:

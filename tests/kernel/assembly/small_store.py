@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from dynamo.http.browser_guard import guard_clients
+from dynamo.http.browser_guard import make_rest_guard
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.extension_points import ExtensionPoints
 from dynamo.kernel.assembly.kernel import Kernel
@@ -32,7 +32,7 @@ def start_node(name: str, ip: str, seed_ip: str, env: Environment) -> Kernel:
     )
     kernel = Kernel(settings, env, ExtensionPoints())
     kernel.start()
-    guard = guard_clients(settings.host_names)
+    guard = make_rest_guard(settings.host_names)
     site = kernel.limits.serve_clients(rest_apps(kernel.coordinator), guard)
     env.reactor.listenTCP(API_PORT, site, interface=ip)
     return kernel

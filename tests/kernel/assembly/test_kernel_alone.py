@@ -17,10 +17,10 @@ from typing import Any
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
-from dynamo.sim.clients.requests import fields, form
+from dynamo.sim.clients.requests import post_fields, post_multipart
 from dynamo.sim.world.disk import SimulatedDrive
 from dynamo.sim.world.network import Network
-from dynamo.sim.world.reactor import Reactor, Threads
+from dynamo.sim.world.reactor import Reactor, ThreadScheduler
 from dynamo.sim.world.schedule import Schedule, WallClock
 from dynamo.sim.world.trace import Trace
 from tests.kernel.assembly.small_store import API_PORT, start_node
@@ -39,9 +39,11 @@ class SmallCluster:
         self._network = Network(
             self.schedule, Random(1), Trace(self.schedule.seconds, None, on=False)
         )
-        self._machines = {name: self._network.machine(name, ip) for name, ip in IPS.items()}
-        self._drives = {n: SimulatedDrive(Threads(m), Random(n)) for n, m in self._machines.items()}
-        self._client = Reactor(self._network.machine("client", "10.0.1.1"))
+        self._machines = {name: self._network.add_machine(name, ip) for name, ip in IPS.items()}
+        self._drives = {
+            n: SimulatedDrive(ThreadScheduler(m), Random(n)) for n, m in self._machines.items()
+        }
+        self._client = Reactor(self._network.add_machine("client", "10.0.1.1"))
         self.kernels: dict[str, Kernel] = {}
 
     def start(self, name: str) -> None:
@@ -73,7 +75,7 @@ class SmallCluster:
 
     def ask(self, at: str, request: bytes, status: int = 200) -> bytes:
         got: list[Response] = []
-        HttpClient(self._client).ask((IPS[at], API_PORT), request, seconds=30).addCallback(
+        HttpClient(self._client).send((IPS[at], API_PORT), request, timeout_s=30).addCallback(
             got.append
         )
         self.until(lambda: bool(got), "an answer")
@@ -84,7 +86,7 @@ class SmallCluster:
         return json.loads(self.ask(at, request_bytes(b"GET", b"/status/", [])))
 
     def read(self, at: str, name: str) -> bytes:
-        found = json.loads(self.ask(at, fields(b"/read/file/", bucket="b", name=name)))
+        found = json.loads(self.ask(at, post_fields(b"/read/file/", bucket="b", name=name)))
         return self.ask(at, request_bytes(b"GET", found["url"].encode(), []))
 
     def sizes_on(self, node: str, name: str) -> list[int]:
@@ -109,7 +111,7 @@ def live_through_a_death_and_a_return() -> None:
     for name in IPS:
         cluster.start(name)
     cluster.until(cluster.is_steady, "the cluster has formed")
-    cluster.ask("n1", fields(b"/create/bucket/", name="b"))
+    cluster.ask("n1", post_fields(b"/create/bucket/", name="b"))
     view, bucket = (
         cluster.kernels["n1"].cluster.view,
         cluster.kernels["n1"].storage.buckets.get("b"),
@@ -120,18 +122,18 @@ def live_through_a_death_and_a_return() -> None:
         if "n4" in view.ring.ranking(view.ring.partition(bucket.bucket_id, name.encode()))[:3]
     )
     for name in (changed, deleted):
-        cluster.ask("n4", form(b"/create/file/", b"old", bucket="b", name=name))
+        cluster.ask("n4", post_multipart(b"/create/file/", b"old", bucket="b", name=name))
     assert cluster.read("n2", changed) == b"old"
     assert cluster.sizes_on("n4", changed) == cluster.sizes_on("n4", deleted) == [3]
 
     cluster.cut_power("n4")
     down = {"n1": "Live", "n2": "Live", "n3": "Live", "n4": "Down"}
     cluster.until(lambda: all(cluster.statuses(n) == down for n in cluster.kernels), "n4 is dead")
-    cluster.ask("n1", form(b"/update/file/", b"newer", bucket="b", name=changed))
-    cluster.ask("n2", fields(b"/delete/file/", bucket="b", name=deleted))
-    cluster.ask("n3", form(b"/create/file/", LARGE, bucket="b", name=new))
+    cluster.ask("n1", post_multipart(b"/update/file/", b"newer", bucket="b", name=changed))
+    cluster.ask("n2", post_fields(b"/delete/file/", bucket="b", name=deleted))
+    cluster.ask("n3", post_multipart(b"/create/file/", LARGE, bucket="b", name=new))
     assert (cluster.read("n3", changed), cluster.read("n1", new)) == (b"newer", LARGE)
-    cluster.ask("n1", fields(b"/read/file/", bucket="b", name=deleted), 404)
+    cluster.ask("n1", post_fields(b"/read/file/", bucket="b", name=deleted), 404)
     assert cluster.hints_for("n4") == 3
 
     cluster.start("n4")
@@ -142,7 +144,7 @@ def live_through_a_death_and_a_return() -> None:
     cluster.until(cluster.is_steady, "n4 serves")
     assert set(cluster.statuses("n1").values()) == {"Live"}
     assert cluster.read("n4", new) == LARGE
-    cluster.ask("n4", fields(b"/delete/bucket/", name="b"))
+    cluster.ask("n4", post_fields(b"/delete/bucket/", name="b"))
 
 
 def test_form_api_survives_node_failure_and_recovery_without_features() -> None:

@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 
 from dynamo.kernel.background.admission import (
     BASELINE_REQUESTS_MIN,
-    FLOOR,
-    INCREASE,
     LIMIT_MIN_S,
     PAUSE_MAX_S,
     RELEARN_S,
+    SHARE_INCREASE,
+    SHARE_MIN,
     SLOTS,
     SLOWDOWN,
     AdmissionControl,
@@ -42,7 +42,7 @@ def feed(admission: AdmissionControl, steps: list[Told], start: float = 100.0) -
     now, shares = start, []
     for step, latency in steps:
         now += step
-        admission.queue_overflowed(now) if latency is None else admission.request_waited(
+        admission.record_overflow(now) if latency is None else admission.record_latency(
             now, latency
         )
         shares.append(admission.share(now))
@@ -55,7 +55,7 @@ def traffic(
     """Report `each` requests a second, all with the same latency. Return the share at the end."""
     for second in range(begin, end):
         for i in range(each):
-            admission.request_waited(second + i / each, latency)
+            admission.record_latency(second + i / each, latency)
     return admission.share(end)
 
 
@@ -63,7 +63,7 @@ def traffic(
 def test_the_share_stays_between_the_floor_and_one(steps: list[Told]) -> None:
     """The pause after a step has an upper limit as well."""
     admission = AdmissionControl(TARGET)
-    assert all(FLOOR <= share <= 1.0 for share in feed(admission, steps))
+    assert all(SHARE_MIN <= share <= 1.0 for share in feed(admission, steps))
     assert 0.0 <= admission.pause(1e6, 3.0) <= PAUSE_MAX_S
 
 
@@ -84,7 +84,7 @@ def test_reading_the_percentile_does_not_change_the_share(steps: list[Told]) -> 
             asked.p99(now + step * part / 4)
         now += step
         for admission in (asked, quiet):
-            admission.queue_overflowed(now) if latency is None else admission.request_waited(
+            admission.record_overflow(now) if latency is None else admission.record_latency(
                 now, latency
             )
     assert asked.share(now) == quiet.share(now)
@@ -98,7 +98,7 @@ def test_the_percentile_covers_the_last_seconds(steps: list[tuple[float, float]]
     for step, latency in steps:
         now += step
         kept.append((now, latency))
-        admission.request_waited(now, latency)
+        admission.record_latency(now, latency)
     recent = sorted(s for at, s in kept if int(at) > int(now) - SLOTS)
     exact = recent[math.ceil(0.99 * len(recent) - 1e-9) - 1]
     told = admission.p99(now)
@@ -114,21 +114,21 @@ def test_the_share_falls_to_the_floor_while_clients_wait(each: int, latency: flo
     admission = AdmissionControl(TARGET)
     shares = [traffic(admission, second, second + 1, latency, each) for second in range(8)]
     assert shares[:3] == [0.5, 0.25, 0.125]
-    assert shares[4:] == [FLOOR] * 4
+    assert shares[4:] == [SHARE_MIN] * 4
 
 
 @pytest.mark.slow
 @given(st.integers(1, 200), st.floats(0, TARGET))
 @pytest.mark.long
 def test_the_share_recovers_when_clients_no_longer_wait(each: int, latency: float) -> None:
-    """The share grows by at most `INCREASE` a second, once the slow requests are forgotten."""
+    """The share grows by at most `SHARE_INCREASE` a second, once the slow requests are forgotten."""
     admission = AdmissionControl(TARGET)
     traffic(admission, 0, 10, SLOW)
     shares = [traffic(admission, second, second + 1, latency, each) for second in range(10, 75)]
     assert shares == sorted(shares)
-    assert shares[0] == FLOOR
+    assert shares[0] == SHARE_MIN
     rises = [b - a for a, b in itertools.pairwise(shares) if b < 1.0]
-    assert max(rises) <= INCREASE + 1e-9
+    assert max(rises) <= SHARE_INCREASE + 1e-9
     assert shares[-1] == 1.0
 
 
@@ -148,7 +148,7 @@ def test_the_share_settles_where_clients_do_not_wait(bearable: float, each: int)
     settled = shares[50:]
     above = [share for share in settled if share > bearable]
     assert len(above) <= len(settled) / 10
-    assert max(settled) <= bearable + INCREASE
+    assert max(settled) <= bearable + SHARE_INCREASE
     assert sum(settled) / len(settled) >= bearable / 2
 
 
@@ -162,7 +162,7 @@ def test_one_request_in_a_hundred_may_be_slow() -> None:
     few, many = AdmissionControl(TARGET), AdmissionControl(TARGET)
     for admission, slow in ((few, 1), (many, 2)):
         for i in range(100):
-            admission.request_waited(0.5, SLOW if i < slow else FAST)
+            admission.record_latency(0.5, SLOW if i < slow else FAST)
     assert (few.share(1.0), many.share(1.0)) == (1.0, 0.5)
 
 
@@ -170,10 +170,10 @@ def test_one_slow_request_counts_once() -> None:
     """If there are few requests, a slow one remains the 99th percentile for ten seconds. Still,
     the share is halved only once."""
     admission = AdmissionControl(TARGET)
-    admission.request_waited(0.5, SLOW)
+    admission.record_latency(0.5, SLOW)
     shares = [traffic(admission, second, second + 1, FAST, 1) for second in range(1, 12)]
     assert shares[: SLOTS - 1] == [0.5] * (SLOTS - 1)
-    assert shares[SLOTS - 1] == 0.5 + INCREASE
+    assert shares[SLOTS - 1] == 0.5 + SHARE_INCREASE
 
 
 def test_background_work_may_use_all_time_without_requests() -> None:
@@ -181,10 +181,10 @@ def test_background_work_may_use_all_time_without_requests() -> None:
     admission = AdmissionControl(TARGET)
     assert admission.share(0.0) == 1.0
     assert admission.p99(0.0) is None
-    assert traffic(admission, 1, 11, SLOW) == FLOOR
-    assert admission.share(11.0 + SLOTS - 1) == FLOOR
+    assert traffic(admission, 1, 11, SLOW) == SHARE_MIN
+    assert admission.share(11.0 + SLOTS - 1) == SHARE_MIN
     assert admission.share(11.0 + SLOTS) == 1.0
-    assert traffic(admission, 30, 40, SLOW) == FLOOR
+    assert traffic(admission, 30, 40, SLOW) == SHARE_MIN
     assert admission.share(1e9) == 1.0
     assert admission.p99(1e9) is None
 
@@ -194,18 +194,18 @@ def test_a_full_queue_counts_like_slow_requests() -> None:
     for latency in (FAST, None):
         admission = AdmissionControl(TARGET)
         for second in range(8):
-            admission.queue_overflowed(second)
+            admission.record_overflow(second)
             if latency is not None:
-                admission.request_waited(second, latency)
-        assert admission.share(8.0) == FLOOR
-        assert admission.share(9.0) == pytest.approx(FLOOR + INCREASE)
+                admission.record_latency(second, latency)
+        assert admission.share(8.0) == SHARE_MIN
+        assert admission.share(9.0) == pytest.approx(SHARE_MIN + SHARE_INCREASE)
 
 
 def test_the_share_keeps_changing_after_the_clock_was_set_back() -> None:
     """Otherwise the share would stay the same until the old time comes again."""
     admission = AdmissionControl(TARGET)
     traffic(admission, 1000, 1003, SLOW)
-    assert traffic(admission, 10, 20, SLOW) == FLOOR
+    assert traffic(admission, 10, 20, SLOW) == SHARE_MIN
     assert admission.share(60) == 1.0
 
 
@@ -235,7 +235,7 @@ def test_tasks_do_not_pause_while_they_may_use_all_time() -> None:
     assert admission.pause(0.0, 10.0, 0.1) == 0.0
     traffic(admission, 0, 10, SLOW)
     assert admission.pause(10.0, -3.0) == 0.0
-    assert admission.pause(10.0, 0.1) == pytest.approx(0.1 * (1 / FLOOR - 1))
+    assert admission.pause(10.0, 0.1) == pytest.approx(0.1 * (1 / SHARE_MIN - 1))
     assert admission.pause(10.0, 100.0) == PAUSE_MAX_S
 
 
@@ -243,13 +243,17 @@ def test_lower_of_local_and_peer_share_applies() -> None:
     """A peer's value below the floor counts as the floor. A value of 1 or more, or NaN, changes
     nothing."""
     admission = AdmissionControl(TARGET)
-    assert admission.pause(0.0, 0.1, granted=0.5) == pytest.approx(0.1)
-    assert admission.pause(0.0, 0.1, 0.5, granted=0.5) == pytest.approx(0.3)
-    for said in (0.0, -1.0, FLOOR):
-        assert admission.pause(0.0, 0.01, granted=said) == pytest.approx(0.01 * (1 / FLOOR - 1))
+    assert admission.pause(0.0, 0.1, granted_share=0.5) == pytest.approx(0.1)
+    assert admission.pause(0.0, 0.1, 0.5, granted_share=0.5) == pytest.approx(0.3)
+    for said in (0.0, -1.0, SHARE_MIN):
+        assert admission.pause(0.0, 0.01, granted_share=said) == pytest.approx(
+            0.01 * (1 / SHARE_MIN - 1)
+        )
     traffic(admission, 0, 10, SLOW)
     for said in (1.0, 7.0, float("nan")):
-        assert admission.pause(10.0, 0.01, granted=said) == pytest.approx(0.01 * (1 / FLOOR - 1))
+        assert admission.pause(10.0, 0.01, granted_share=said) == pytest.approx(
+            0.01 * (1 / SHARE_MIN - 1)
+        )
 
 
 # The latency limit, which follows the usual latency.
@@ -269,7 +273,7 @@ def test_the_limit_stays_between_its_minimum_and_the_target(steps: list[Told]) -
     now = 0.0
     for step, latency in steps:
         now += step
-        admission.queue_overflowed(now) if latency is None else admission.request_waited(
+        admission.record_overflow(now) if latency is None else admission.record_latency(
             now, latency
         )
         admission.pause(now, step / 3)
@@ -286,7 +290,7 @@ def test_background_work_must_not_triple_the_baseline_latency() -> None:
     for second in range(30, 60):
         admission.pause(second, 0.5)
         traffic(admission, second, second + 1, 0.03)
-    assert admission.share(60) == FLOOR
+    assert admission.share(60) == SHARE_MIN
     assert admission.limit <= FAST * SLOWDOWN * 1.2, (
         "latency caused by background work must not count as usual"
     )
@@ -319,7 +323,7 @@ def test_a_second_in_which_peers_were_served_is_not_quiet() -> None:
         admission.share_for_peers(second)
         traffic(admission, second, second + 1, 0.03)
     assert admission.limit == limit
-    assert admission.share_for_peers(90) == FLOOR
+    assert admission.share_for_peers(90) == SHARE_MIN
 
 
 def test_latency_during_a_long_step_does_not_enter_the_baseline() -> None:
@@ -340,12 +344,12 @@ def test_the_baseline_latency_is_learnt_again_if_no_second_is_quiet() -> None:
     for second in range(30, 30 + int(RELEARN_S)):
         admission.share_for_peers(second)
         traffic(admission, second, second + 1, 0.03)
-    assert admission.share(30 + RELEARN_S) == FLOOR
+    assert admission.share(30 + RELEARN_S) == SHARE_MIN
     for second in range(30 + int(RELEARN_S), 60 + int(RELEARN_S)):
         admission.share_for_peers(second)
         traffic(admission, second, second + 1, 0.03)
     assert admission.limit > 0.04
-    assert admission.share(60 + RELEARN_S) > FLOOR
+    assert admission.share(60 + RELEARN_S) > SHARE_MIN
 
 
 def test_few_requests_do_not_define_a_baseline_latency() -> None:

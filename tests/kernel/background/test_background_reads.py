@@ -19,10 +19,10 @@ from dynamo.errors import QuorumNotMet
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
-from dynamo.kernel.storage.disk.preloader import LOOKS_MAX, SLOW_S, Preloader
+from dynamo.kernel.storage.disk.preloader import PREFETCH_BUDGET_MAX, SLOW_S, Preloader
 from dynamo.kernel.storage.records.record_reader import RecordReader
 from dynamo.kernel.wire import peer_messages
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.cluster import TestCluster
 from tests.support.disk import BUCKET_ID, DamageHeard, Disk, draft, record
@@ -41,7 +41,7 @@ def watched(cluster: TestCluster, name: str) -> list[float]:
         ended.append(cluster.clock.seconds())
         return True
 
-    engine.has_read = has_read
+    engine.poll_prefetch = has_read
     return ended
 
 
@@ -206,13 +206,13 @@ class SlowBodies(MemoryEngine):
         self.time += 10 * SLOW_S
         self.pages_read += 1
 
-    def has_read(self, number: int) -> bool:
+    def poll_prefetch(self, number: int) -> bool:
         return False
 
 
 def read_slowly(engine: SlowBodies, missing: str) -> RecordReader:
     """Return the reads of an engine that has to wait for the pages of one table."""
-    disk = Preloader(run_here, lambda: engine.time, lambda: engine.pages_read)
+    disk = Preloader(run_inline, lambda: engine.time, lambda: engine.pages_read)
     disk.reads_until = engine.time + 1e9
     view_of: Any = engine.view
 
@@ -230,7 +230,7 @@ def read_slowly(engine: SlowBodies, missing: str) -> RecordReader:
     return RecordReader(
         engine,
         disk,
-        BucketTable(engine, GroupCommitter(engine, run_here)),
+        BucketTable(engine, GroupCommitter(engine, run_inline)),
     )
 
 
@@ -243,7 +243,7 @@ def test_background_reads_detect_a_slow_disk(missing: str) -> None:
     engine = SlowBodies(disk.engine.tables)
     reads = read_slowly(engine, missing)
     for _ in range(20):
-        begun = reads.begin_read(BUCKET_ID, b"k")
+        begun = reads.prefetch(BUCKET_ID, b"k")
         if begun is None:
             break
         assert begun.finish().versions[0].body == BODY
@@ -254,19 +254,19 @@ def test_no_background_read_starts_without_benefit() -> None:
     disk = Disk()
     disk.put(b"long", draft("1", BODY))
     disk.put(b"short", draft("2", b"body"))
-    preloader = ReadDisk(run_here, lambda: 0.0)
+    preloader = ReadDisk(run_inline, lambda: 0.0)
     reads = disk.records
     reads.preloader = preloader
-    assert reads.begin_read(BUCKET_ID, b"long") is not None
-    assert reads.begin_read(BUCKET_ID, b"short") is None
-    assert reads.begin_read(BUCKET_ID, b"absent") is None
+    assert reads.prefetch(BUCKET_ID, b"long") is not None
+    assert reads.prefetch(BUCKET_ID, b"short") is None
+    assert reads.prefetch(BUCKET_ID, b"absent") is None
     preloader.is_needed = True
-    assert reads.begin_read(BUCKET_ID, b"long") is None
-    preloader.is_needed, preloader.is_disk_read = False, False
-    assert reads.begin_read(BUCKET_ID, b"long") is None
-    preloader.is_disk_read = True
+    assert reads.prefetch(BUCKET_ID, b"long") is None
+    preloader.is_needed, preloader.has_recent_miss = False, False
+    assert reads.prefetch(BUCKET_ID, b"long") is None
+    preloader.has_recent_miss = True
     disk.hold("n2", b"other", record("3"))
-    assert reads.begin_read(BUCKET_ID, b"long") is None
+    assert reads.prefetch(BUCKET_ID, b"long") is None
 
 
 def test_reads_stop_looking_ahead_while_their_bodies_are_in_memory() -> None:
@@ -275,9 +275,9 @@ def test_reads_stop_looking_ahead_while_their_bodies_are_in_memory() -> None:
     disk.put(b"long", draft("1", BODY))
     disk.put(b"short", draft("2", b"body"))
     reads = disk.records
-    reads.preloader = ReadDisk(run_here, lambda: 0.0)
-    for _ in range(LOOKS_MAX):
-        assert reads.begin_read(BUCKET_ID, b"short") is None
-    assert reads.begin_read(BUCKET_ID, b"long") is None
-    reads.preloader.note_background_read(0.0, has_ended=True)
-    assert reads.begin_read(BUCKET_ID, b"long") is not None
+    reads.preloader = ReadDisk(run_inline, lambda: 0.0)
+    for _ in range(PREFETCH_BUDGET_MAX):
+        assert reads.prefetch(BUCKET_ID, b"short") is None
+    assert reads.prefetch(BUCKET_ID, b"long") is None
+    reads.preloader.record_prefetch(0.0, has_ended=True)
+    assert reads.prefetch(BUCKET_ID, b"long") is not None

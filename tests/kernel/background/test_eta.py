@@ -8,7 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.kernel.background.admission import FIRST, FULL, GROWTH_S, guaranteed_share
+from dynamo.kernel.background.admission import (
+    FULL_GUARANTEE,
+    GROWTH_S,
+    INITIAL_GUARANTEE,
+    guaranteed_share,
+)
 from dynamo.kernel.background.eta import WINDOW_S, WorkEstimate, seconds_until
 
 costs = st.floats(0.001, 10)
@@ -20,10 +25,10 @@ def test_the_estimate_is_exact_if_all_units_cost_the_same(
 ) -> None:
     """This holds however many units are finished in each step."""
     estimate = WorkEstimate()
-    assert estimate.left(1) is None
+    assert estimate.seconds_left(1) is None
     for step in range(1, steps + 1):
         estimate.add_step(cost * group, step * group)
-    assert estimate.left(units) == pytest.approx(units * cost)
+    assert estimate.seconds_left(units) == pytest.approx(units * cost)
 
 
 @given(costs, st.integers(2, 20), st.integers(2, 20))
@@ -37,7 +42,7 @@ def test_the_estimate_is_wrong_by_at_most_one_group_of_units(
             done = 10 * (group + (step == steps))
             estimate.add_step(cost, done)
             truth = cost * (steps * groups - steps * group - step)
-            told = estimate.left(total - done)
+            told = estimate.seconds_left(total - done)
             if group or step == steps:
                 assert told is not None
                 assert abs(told - truth) <= steps * cost * (1 + 1e-6)
@@ -49,7 +54,7 @@ def test_work_without_progress_is_expected_to_take_longer() -> None:
     told: list[Any] = []
     for _ in range(50):
         estimate.add_step(1.0, 10)
-        told.append(estimate.left(10))
+        told.append(estimate.seconds_left(10))
     assert told[-1] == 50.0
     assert told[-10:] == sorted(told[-10:])
 
@@ -61,12 +66,12 @@ def test_only_recent_steps_of_the_same_work_count() -> None:
         estimate.add_step(1.0, step)
     for step in range(1, int(10 * WINDOW_S) + 20):
         estimate.add_step(0.1, 100 + step)
-    assert estimate.left(100) == pytest.approx(10.0)
+    assert estimate.seconds_left(100) == pytest.approx(10.0)
     estimate.add_step(0.0, 0)
-    assert estimate.left(100) is None
+    assert estimate.seconds_left(100) is None
     estimate.add_step(2.0, 1)
-    assert estimate.left(100) == pytest.approx(200.0)
-    assert estimate.left(0) == 0.0
+    assert estimate.seconds_left(100) == pytest.approx(200.0)
+    assert estimate.seconds_left(0) == 0.0
 
 
 @given(
@@ -88,8 +93,8 @@ def test_the_work_is_done_in_the_predicted_time(
     )
     assert done == pytest.approx(work, rel=0.03, abs=0.05)
     assert work <= seconds * (1 + 1e-9)
-    assert seconds <= work * tasks / FIRST * (1 + 1e-9)
-    assert seconds <= GROWTH_S + work * tasks / FULL * (1 + 1e-9)
+    assert seconds <= work * tasks / INITIAL_GUARANTEE * (1 + 1e-9)
+    assert seconds <= GROWTH_S + work * tasks / FULL_GUARANTEE * (1 + 1e-9)
 
 
 def test_a_task_with_very_short_steps_keeps_few_samples() -> None:
@@ -97,4 +102,4 @@ def test_a_task_with_very_short_steps_keeps_few_samples() -> None:
     for done in range(1, 30_001):
         estimate.add_step(0.001, done)
     assert len(estimate._samples) < 500
-    assert estimate.left(5000) == pytest.approx(5.0)
+    assert estimate.seconds_left(5000) == pytest.approx(5.0)

@@ -7,11 +7,11 @@ from collections.abc import Callable
 
 import pytest
 
-from dynamo.kernel.background.admission import BESIDE_STREAMS
+from dynamo.kernel.background.admission import STREAMING_SHARE_MAX
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.coordinator.bodies import uploads
 from dynamo.kernel.rebalance.partition_pull import GRANT_RENEWED_S
-from dynamo.kernel.replica.chunk_leases import UPLOADING_S
+from dynamo.kernel.replica.chunk_leases import UPLOAD_ACTIVE_S
 from dynamo.kernel.wire.message import PeerRequest
 from dynamo.kernel.wire.peer_messages import ChunksKeep
 from tests.kernel.rebalance.test_ownership_transfer import count
@@ -41,7 +41,7 @@ def miss_write(cluster: TestCluster) -> tuple[str, Task]:
 def miss_write_and_hint(cluster: TestCluster) -> tuple[str, Task]:
     miss_write(cluster)
     node = cluster.nodes["n1"]
-    hints = [hint for _, hint in node.records.hints.batch(node.engine.view(), "n3", b"", 10)]
+    hints = [hint for _, hint in node.records.hints.read_batch(node.engine.view(), "n3", b"", 10)]
     cluster.wait(node.records.drop_hints("n3", node.node_state.actor, hints))
     partition = cluster.ring.partition(hints[0].bucket_id, b"k")
     asker = "n3" if partition % 2 else "n1"
@@ -60,7 +60,7 @@ def start(cluster: TestCluster, damage: Damage) -> str:
     """Begin the repair of a file over slow links. Return the node that does the work."""
     name, task = damage(cluster)
     count(cluster)
-    cluster.pass_time(UPLOADING_S)
+    cluster.pass_time(UPLOAD_ACTIVE_S)
     for link in cluster.around("n3"):
         link.chunk_delay = CHUNK_S
     cluster.sent.clear()
@@ -99,7 +99,7 @@ def test_a_source_that_gets_clients_slows_down_the_file_that_is_being_pulled() -
     download(cluster, "n1")
     download(cluster, "n2")
     cluster.pass_time(2 * GRANT_RENEWED_S)
-    assert node.disk_recovery.granted_share() == BESIDE_STREAMS
+    assert node.disk_recovery.granted_share() == STREAMING_SHARE_MAX
     assert len(node.chunks.stored) < CHUNKS
 
 
@@ -107,6 +107,6 @@ def test_an_upload_lowers_the_share_of_its_owners_only_while_it_lasts() -> None:
     cluster = TestCluster(3)
     cluster.put("n1", "k", BODY)
     runners = [node.background.runner for node in cluster.nodes.values()]
-    assert [runner.throttle_status().share for runner in runners] == [BESIDE_STREAMS] * 3
-    cluster.pass_time(2 * UPLOADING_S)
+    assert [runner.throttle_status().share for runner in runners] == [STREAMING_SHARE_MAX] * 3
+    cluster.pass_time(2 * UPLOAD_ACTIVE_S)
     assert [runner.throttle_status().share for runner in runners] == [1.0] * 3

@@ -7,11 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.kernel.background.admission import (
-    FIRST,
-    FLOOR,
-    FULL,
+    FULL_GUARANTEE,
     GROWTH_S,
+    INITIAL_GUARANTEE,
     PAUSE_MAX_S,
+    SHARE_MIN,
     AdmissionControl,
     guaranteed_share,
 )
@@ -27,12 +27,12 @@ def test_the_guaranteed_share_grows_up_to_its_full_value(
 ) -> None:
     less, more = sorted((one, two))
     assert (
-        FIRST / tasks
+        INITIAL_GUARANTEE / tasks
         <= guaranteed_share(less, tasks)
         <= guaranteed_share(more, tasks)
-        <= FULL / tasks
+        <= FULL_GUARANTEE / tasks
     )
-    assert guaranteed_share(GROWTH_S, tasks) == pytest.approx(FULL / tasks)
+    assert guaranteed_share(GROWTH_S, tasks) == pytest.approx(FULL_GUARANTEE / tasks)
 
 
 @given(loads, waits, st.floats(0.001, 10), st.floats(0.01, 1), st.floats(0, 1))
@@ -44,7 +44,7 @@ def test_no_load_reduces_the_guaranteed_share(
     admission, now = AdmissionControl(), 0.0
     for step, wait in load:
         now += step
-        admission.queue_overflowed(now) if wait is None else admission.request_waited(now, wait)
+        admission.record_overflow(now) if wait is None else admission.record_latency(now, wait)
         least = guaranteed_share(waited)
         pause = admission.pause(now, took, part, granted, least)
         assert took / (took + pause) >= least * (1 - 1e-9)
@@ -54,7 +54,7 @@ def test_no_load_reduces_the_guaranteed_share(
 def test_a_task_without_a_guarantee_gets_only_the_floor() -> None:
     admission = AdmissionControl()
     for second in range(10):
-        admission.request_waited(second, 1.0)
-    assert admission.pause(10.0, 0.1) == pytest.approx(0.1 * (1 / FLOOR - 1))
-    assert admission.pause(10.0, 0.1, guaranteed=0.5) == pytest.approx(0.1)
-    assert admission.pause(10.0, 0.1, guaranteed=1.0) == 0.0
+        admission.record_latency(second, 1.0)
+    assert admission.pause(10.0, 0.1) == pytest.approx(0.1 * (1 / SHARE_MIN - 1))
+    assert admission.pause(10.0, 0.1, min_share=0.5) == pytest.approx(0.1)
+    assert admission.pause(10.0, 0.1, min_share=1.0) == 0.0

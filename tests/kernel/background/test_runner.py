@@ -12,7 +12,7 @@ from twisted.internet.task import Clock, deferLater
 from twisted.logger import LogLevel
 
 from dynamo.errors import QuorumNotMet
-from dynamo.kernel.background.admission import FULL, GROWTH_S, AdmissionControl
+from dynamo.kernel.background.admission import FULL_GUARANTEE, GROWTH_S, AdmissionControl
 from dynamo.kernel.background.admission import PAUSE_MAX_S as THROTTLE_MAX_S
 from dynamo.kernel.background.runner import PAUSE_MAX_S, Runner, TaskRun, TaskStatus, ThrottleStatus
 from tests.support.examples import examples
@@ -253,7 +253,7 @@ def test_tasks_do_not_pause_if_clients_do_not_wait() -> None:
     assert busy.worked["scrub"] == pytest.approx(50, abs=0.2)
 
 
-@pytest.mark.parametrize(("share", "part"), [(1.0, 1.0), (0.75, 0.75), (0.05, FULL)])
+@pytest.mark.parametrize(("share", "part"), [(1.0, 1.0), (0.75, 0.75), (0.05, FULL_GUARANTEE)])
 def test_a_long_step_pauses_between_its_pieces(share: float, part: float) -> None:
     """Others wait for the step to end, so it gets the guaranteed share."""
     busy, worked = works(share), [0.0]
@@ -345,7 +345,7 @@ def test_the_share_falls_while_clients_wait_and_rises_afterwards() -> None:
         before = busy.worked["scrub"]
         for _ in range(seconds * 10):
             if latency is not None:
-                admission.request_waited(clock.seconds(), latency)
+                admission.record_latency(clock.seconds(), latency)
             busy.run(0.1)
         return (busy.worked["scrub"] - before) / seconds
 
@@ -402,7 +402,7 @@ class Restoring:
         while self.done < self.work and self.clock.seconds() < longest:
             now = self.clock.seconds()
             wait = self.waits[int(now) % len(self.waits)]
-            self.admission.queue_overflowed(now) if wait is None else self.admission.request_waited(
+            self.admission.record_overflow(now) if wait is None else self.admission.record_latency(
                 now, wait
             )
             self.busy.run(0.25)
@@ -424,7 +424,7 @@ def test_redundancy_restoring_task_finishes_under_any_load(
     restoring = Restoring(work, each, waits)
     for number in range(others):
         restoring.busy.add(f"scrub {number}", 0.1, weight=10.0)
-    longest = GROWTH_S + work / FULL + 2 * each + 1
+    longest = GROWTH_S + work / FULL_GUARANTEE + 2 * each + 1
     assert restoring.run(2 * longest) <= longest
 
 
@@ -458,10 +458,14 @@ def test_restoring_tasks_divide_the_guaranteed_share_evenly() -> None:
     before = dict(busy.worked)
     busy.run(100)
     for name in ("handoff", "transfer"):
-        assert (busy.worked[name] - before[name]) / 100 == pytest.approx(FULL / 2, abs=0.02)
+        assert (busy.worked[name] - before[name]) / 100 == pytest.approx(
+            FULL_GUARANTEE / 2, abs=0.02
+        )
     lacking[0], before = False, dict(busy.worked)
     busy.run(100)
-    assert (busy.worked["transfer"] - before["transfer"]) / 100 == pytest.approx(FULL, abs=0.02)
+    assert (busy.worked["transfer"] - before["transfer"]) / 100 == pytest.approx(
+        FULL_GUARANTEE, abs=0.02
+    )
     assert (busy.worked["handoff"] - before["handoff"]) / 100 <= 0.05
 
 
@@ -594,7 +598,7 @@ def test_the_throttle_status_shows_the_share_and_the_clients_wait() -> None:
     clock, admission = Clock(), AdmissionControl(0.05)
     runner = make_runner(clock, admission)
     assert runner.throttle_status() == ThrottleStatus(1.0, None, 0.05)
-    admission.request_waited(0.0, 0.05)
+    admission.record_latency(0.0, 0.05)
     clock.advance(1.0)
     assert runner.throttle_status() == ThrottleStatus(1.0, 0.05, 0.05)
 

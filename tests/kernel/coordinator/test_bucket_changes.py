@@ -21,11 +21,11 @@ from dynamo.errors import (
     NoSuchBucket,
     NotReady,
     QuorumNotMet,
-    Replaced,
+    ResultReplaced,
     StorageFull,
     TooLarge,
 )
-from dynamo.kernel.coordinator.buckets.bucket_closing import OLD_MS
+from dynamo.kernel.coordinator.buckets.bucket_closing import MARKER_EXPIRY_MS
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions, Upload, WriteResult
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.coordinator.writes import WriteCoordinator
@@ -88,7 +88,7 @@ def test_one_node_reports_bucket_creation_and_deletion() -> None:
     """The node that took the request tells them. A change of properties is not told."""
     cluster, told = TestCluster(3), list[Notice]()
     for node in cluster.nodes.values():
-        node.coordinator.buckets.tell = told.append
+        node.coordinator.buckets.notify = told.append
     create(cluster, "n1")
     change = cluster.nodes["n2"].coordinator.put_bucket("new", BucketProperties(n=2))
     cluster.run(change)
@@ -466,7 +466,7 @@ def delete_with(
     cluster: TestCluster, at: str, between: Callable[[], Awaitable[None]]
 ) -> Deferred[object]:
     """Delete the bucket if it is empty, and await `between` after the second look for files."""
-    closing = cluster.nodes[at].coordinator.closing
+    closing = cluster.nodes[at].coordinator.closer
     look, looks = closing._require_empty, count(1)
 
     async def require_empty(name: str, refusal: Exception) -> None:
@@ -489,7 +489,7 @@ def test_bucket_state_is_certain_if_a_file_prevented_its_deletion() -> None:
     cluster = TestCluster(3)
     done = delete_with(cluster, "n1", lambda: fail(FileExists("b", "k")))
     assert isinstance(cluster.wait(done), FileExists)
-    assert [node.buckets.doubtful for node in cluster.nodes.values()] == [set()] * 3
+    assert [node.buckets.in_doubt_ids for node in cluster.nodes.values()] == [set()] * 3
     cluster.put("n2", "k")
 
 
@@ -564,7 +564,7 @@ def test_a_retried_delete_of_a_bucket_does_not_delete_the_next_one(at: str) -> N
         cluster.run(delete())
     create(cluster, "n2", "b")
     cluster.put("n2", "k", b"x")
-    with pytest.raises(Replaced):
+    with pytest.raises(ResultReplaced):
         cluster.run(delete())
     assert cluster.bodies("n1", "k") == [b"x"]
 
@@ -589,7 +589,7 @@ def test_a_retried_create_of_a_bucket_gets_the_same_response() -> None:
         assert made[2]
         cluster.run(coordinator.create_bucket("new", PLAIN, attempt=REPEATED))
     delete(cluster, "n1")
-    with pytest.raises(Replaced):
+    with pytest.raises(ResultReplaced):
         cluster.run(cluster.nodes["n2"].coordinator.put_bucket("new", PLAIN, attempt=REPEATED))
     assert known(cluster) == [False] * 3
 
@@ -611,10 +611,10 @@ def test_a_node_forgets_that_a_deleted_bucket_was_closing() -> None:
         bucket, text = create(cluster, "n1", name)[1], str(cluster.wall_ms())
         cluster.run(coordinator.change_documents(name, lambda _: {CLOSING: text}))
         with pytest.raises(NotReady):
-            cluster.run(coordinator.closing.require_open(bucket))
+            cluster.run(coordinator.closer.require_open(bucket))
         delete(cluster, "n1", name)
-        cluster.pass_time(OLD_MS / 1000 + 1)
+        cluster.pass_time(MARKER_EXPIRY_MS / 1000 + 1)
 
     write_while_closing("one")
     write_while_closing("two")
-    assert list(coordinator.closing._blocked_since) == ["two"]
+    assert list(coordinator.closer._blocked_since) == ["two"]

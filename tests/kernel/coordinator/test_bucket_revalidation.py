@@ -14,7 +14,7 @@ def test_requests_share_a_read_of_their_bucket_only_until_it_is_sent(monkeypatch
         reads.append(Deferred())
         return name, await reads[-1]
 
-    monkeypatch.setattr(BucketRegister, "latest", latest)
+    monkeypatch.setattr(BucketRegister, "read_latest", latest)
     clock = Clock()
     register = BucketRegister(None, None, clock, None)
     for names in ("aba", "a"):

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from dynamo.kernel.coordinator.buckets.bucket_totals import FRESH_S, BucketTotal
+from dynamo.kernel.coordinator.buckets.bucket_totals import CACHE_S, BucketTotal
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.wire.peer_messages import BucketSizes, BucketSizesReply
 from tests.support.cluster import TestCluster
@@ -16,10 +16,10 @@ FILES = 40
 
 def total(cluster: TestCluster, at: str, bucket: str = "b") -> BucketTotal:
     """Return what a node says now, and not what it knows from a moment ago."""
-    cluster.pass_time(FRESH_S)
+    cluster.pass_time(CACHE_S)
     coordinator = cluster.nodes[at].coordinator
     found = cluster.run(coordinator.find_bucket(bucket))
-    return cluster.run(coordinator.totals.of([found]))[bucket]
+    return cluster.run(coordinator.totals.count([found]))[bucket]
 
 
 @pytest.mark.parametrize("copies", [None, 1, 2, 5, 9])
@@ -57,7 +57,7 @@ def test_unresponsive_node_causes_only_a_short_delay() -> None:
     began = cluster.clock.seconds()
     coordinator = cluster.nodes["n1"].coordinator
     found = cluster.run(coordinator.list_buckets())
-    told = cluster.run(coordinator.totals.of(found))
+    told = cluster.run(coordinator.totals.count(found))
     assert cluster.clock.seconds() - began < 1
     assert told["b"] == BucketTotal(1, 1, exact=False)
 

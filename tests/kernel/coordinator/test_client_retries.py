@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from dynamo.errors import Overloaded, Replaced, StorageFull
+from dynamo.errors import Overloaded, ResultReplaced, StorageFull
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.dot_issuer import RENEWAL_S
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
@@ -75,7 +75,7 @@ def test_a_put_retried_after_a_newer_write_changes_nothing(
         cluster.delete(ranking[1], "k")
     else:
         cluster.put(ranking[1], "k", newer)
-    with pytest.raises(Replaced):
+    with pytest.raises(ResultReplaced):
         cluster.put(ranking[again], "k", b"old", attempt=FIRST)
     assert live(cluster) == [[] if newer is None else [newer]] * 3
 
@@ -89,7 +89,7 @@ def test_a_delete_retried_after_a_newer_write_deletes_nothing(again: int, confli
     cluster.delete(ranking[0], "k", attempt=FIRST)
     cluster.delete(ranking[again], "k", attempt=FIRST)
     cluster.put(ranking[1], "k", b"new")
-    with pytest.raises(Replaced):
+    with pytest.raises(ResultReplaced):
         cluster.delete(ranking[again], "k", attempt=FIRST)
     assert live(cluster) == [[b"new"]] * 3
 
@@ -104,7 +104,7 @@ def test_a_put_retried_through_a_stale_owner_with_slow_peers_changes_nothing() -
     hide_hints(cluster, stale)
     for link in cluster.around(stale):
         link.delay = 0.4
-    with pytest.raises(Replaced):
+    with pytest.raises(ResultReplaced):
         cluster.put(stale, "k", b"old", attempt=FIRST)
     assert cluster.bodies(first, "k", r=3) == [b"new"]
 
@@ -121,7 +121,7 @@ def test_a_superseded_delete_retried_through_a_stale_owner_with_r_1_is_refused()
     hide_hints(cluster, stale)
     for link in cluster.around(stale):
         link.delay = 0.4
-    with pytest.raises(Replaced):
+    with pytest.raises(ResultReplaced):
         cluster.delete(stale, "k", attempt=FIRST, options={"r": 1})
     assert cluster.bodies(first, "k", r=3) == [b"new"]
 
@@ -219,7 +219,7 @@ def test_a_wiped_owner_does_not_make_a_retry_look_new(
     for name in ranking:
         cluster.nodes[name].view.hint_holders = lambda: ()
         cluster.link(name, intact).delay = 1.0
-    with pytest.raises(Replaced):
+    with pytest.raises(ResultReplaced):
         write(ranking[entry], "k", attempt=FIRST)
 
 
@@ -243,7 +243,7 @@ def test_a_tombstone_is_kept_as_long_as_a_request_may_be_retried() -> None:
     cluster.delete("n1", "k")
     cluster.pass_time(5)
     assert cluster.reap() == 3
-    with pytest.raises(Replaced):
+    with pytest.raises(ResultReplaced):
         cluster.put("n2", "k", attempt=FIRST)
     cluster.pass_time(RETRIED_MS / 1000)
     assert cluster.reap() == 0
@@ -253,7 +253,7 @@ def test_a_retried_delete_of_an_absent_file_deletes_nothing_newer() -> None:
     cluster = TestCluster(3)
     cluster.delete("n1", "k", attempt=FIRST)
     cluster.put("n2", "k", b"new")
-    with pytest.raises(Replaced):
+    with pytest.raises(ResultReplaced):
         cluster.delete("n3", "k", attempt=FIRST)
     assert live(cluster) == [[b"new"]] * 3
 
@@ -281,7 +281,7 @@ def test_a_first_attempt_that_waited_for_long_does_not_undo_a_newer_write(
     else:
         cluster.put(other, "k", b"old", attempt=FIRST)
     cluster.put(other, "k", b"new")
-    late.addErrback(lambda failure: failure.trap(Replaced))
+    late.addErrback(lambda failure: failure.trap(ResultReplaced))
     cluster.pass_time(20)
     assert late.called
     assert [v.body for v in cluster.nodes[owner].owned("k").siblings()] == [b"new"]
@@ -362,7 +362,7 @@ def test_a_late_attempt_that_the_record_still_remembers_changes_nothing(conflict
     cluster.put(other, "k", b"old", attempt=FIRST)
     for i in range(REPLACED_MAX):
         cluster.put(other, "k", b"%d" % i, attempt=Attempt(b"%16d" % i))
-    with pytest.raises(Replaced):
+    with pytest.raises(ResultReplaced):
         cluster.wait(late)
     assert cluster.bodies(other, "k") == [b"%d" % (REPLACED_MAX - 1)]
 
@@ -391,9 +391,9 @@ def test_an_attempt_that_arrives_last_does_not_delete_the_stored_one(
     try:
         cluster.put(ranking[at], "k", b"one", attempt=FIRST)
         newest = b"one"
-    except Replaced:
+    except ResultReplaced:
         newest = b"two"
-    late.addErrback(lambda failure: failure.trap(Replaced))
+    late.addErrback(lambda failure: failure.trap(ResultReplaced))
     cluster.pass_time(20)
     assert late.called
     assert [v.body for v in cluster.nodes[owner].owned("k").siblings()] == [newest]
@@ -430,7 +430,7 @@ def test_an_owner_with_an_empty_disk_does_not_hide_that_a_file_was_replaced(conf
     cluster.wipe(wiped).refills = False
     for name in (away, wiped, entry):
         cluster.link(name, whole).delay = 0.4
-    with pytest.raises(Replaced):
+    with pytest.raises(ResultReplaced):
         cluster.put(entry, "k", b"old", attempt=FIRST)
 
 
@@ -449,7 +449,7 @@ def test_a_first_attempt_that_waited_at_a_paused_owner_changes_nothing(
     cluster.nodes["n1"].view.has_slept = True
     first = cluster.put_later("n1", "k", b"one", attempt=Attempt(FIRST.write, first=True))
     if newer:
-        with pytest.raises(Replaced):
+        with pytest.raises(ResultReplaced):
             cluster.run(first)
     else:
         cluster.run(first)
@@ -465,7 +465,7 @@ def test_a_delete_is_remembered_as_long_as_it_may_be_retried(conflicts: str) -> 
     cluster.pass_time(5)
     cluster.reap()
     cluster.put("n2", "k", b"new")
-    with pytest.raises(Replaced):
+    with pytest.raises(ResultReplaced):
         cluster.delete("n3", "k", attempt=FIRST)
     assert live(cluster) == [[b"new"]] * 3
 
@@ -481,6 +481,6 @@ def test_an_attempt_learns_of_another_that_its_node_has_missed(
     cluster.put("n2", "k", b"two")
     cluster.heal()
     hide_hints(cluster, "n1")
-    with pytest.raises(Replaced):
+    with pytest.raises(ResultReplaced):
         cluster.put("n1", "k", b"one", attempt=Attempt(FIRST.write, first=is_first))
     assert live(cluster) == [[b"two"]] * 3

@@ -228,7 +228,7 @@ def test_request_options_override_the_bucket_and_the_defaults(
     )
     assert found == QuorumOptions(
         n=n,
-        kept=min(n, properties.get("n") or DEFAULTS.n),
+        permanent_n=min(n, properties.get("n") or DEFAULTS.n),
         r=r,
         w=w,
         strict=strict,
@@ -244,7 +244,7 @@ def test_a_request_for_more_nodes_than_there_are_fails_immediately(options: Any)
     with pytest.raises(QuorumNotMet) as caught:
         resolve_options(RequestOptions(**options), BucketProperties(), DEFAULTS, 3, "write")
     assert caught.value.needed == max(options.values())
-    assert caught.value.answered == 0
+    assert caught.value.responded == 0
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from dynamo.features.versioning.rules.file_versions import VersionOrder, make_de
 from dynamo.kernel.coordinator import listing, scans, skipping_scan
 from dynamo.kernel.model.dead_keys import DeadRule, is_dead_file
 from dynamo.kernel.model.folders import position_before
-from dynamo.kernel.model.formats.upload_names import marker
+from dynamo.kernel.model.formats.upload_names import marker_key
 from dynamo.kernel.model.formats.versions import make_id, record_key
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.replica import dead_range_search, scanning
@@ -47,7 +47,7 @@ def small_batches(monkeypatch):
     monkeypatch.setattr(skipping_scan, "UNLISTED_MIN", 2)
     monkeypatch.setattr(listing, "UNLISTED_MIN", 2)
     monkeypatch.setattr(scanning, "SCAN_LIMIT", 8)
-    monkeypatch.setattr(scans, "FETCH", 8)
+    monkeypatch.setattr(scans, "FETCH_KEYS", 8)
     monkeypatch.setattr(dead_range_search, "BATCH_KEYS", 2)
     monkeypatch.setattr(dead_range_search, "BATCHES_MAX", 2)
     monkeypatch.setattr(dead_range_search, "FILE_RECORDS_MAX", 3)
@@ -165,7 +165,7 @@ def test_a_write_into_a_cached_range_is_listed(small_batches, history, key, reco
     if as_fallback:
         node = cluster.nodes["n1"]
         bucket_id = node.buckets.get("b").bucket_id
-        cluster.wait(node.records.store_for_other("n2", bucket_id, key.encode(), record))
+        cluster.wait(node.records.store_fallback("n2", bucket_id, key.encode(), record))
     else:
         store(cluster, [key], record, "n1")
     assert listed(cluster) == [key.partition("\0")[0], "t/z"]
@@ -175,7 +175,7 @@ def test_a_write_into_a_cached_range_is_listed(small_batches, history, key, reco
 def test_a_corrupt_record_is_not_skipped(small_batches, history):
     cluster = populated(history)
     for node in cluster.nodes.values():
-        row = row_keys.row(node.buckets.get("b").bucket_id, b"t/old/050x")
+        row = row_keys.row_key(node.buckets.get("b").bucket_id, b"t/old/050x")
         node.records.engine.commit([lambda txn, row=row: txn.put("records", row, b"rot")])
     assert listed(cluster) == ["t/old/050x", "t/z"]
 
@@ -232,7 +232,7 @@ def test_the_first_page_of_each_api_shows_a_populated_directory(history, count):
         assert s3.ask("PUT", f"/{BUCKET}?versioning", VERSIONING).status == 200
     for stamp, record in HISTORIES[history].items():
         store_on_all(s3, [version_key(key, stamp) for key in keys], record)
-    store_on_all(s3, [marker(key, "0") for key in keys], TOMBSTONE)
+    store_on_all(s3, [marker_key(key, "0") for key in keys], TOMBSTONE)
     s3.put("t/z")
     s3.begin("t/z")
     target = f"/{BUCKET}?prefix=t/"
@@ -253,7 +253,7 @@ def test_the_first_page_of_each_api_shows_a_populated_directory(history, count):
 
 
 def test_the_first_page_of_deleted_files_reaches_past_live_ones(monkeypatch):
-    monkeypatch.setattr(api, "PAGE", 2)
+    monkeypatch.setattr(api, "PAGE_SIZE", 2)
     s3 = S3Cluster(1)
     s3.make_bucket()
     s3.ask("PUT", f"/{BUCKET}?versioning", VERSIONING)

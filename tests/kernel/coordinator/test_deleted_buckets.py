@@ -102,7 +102,7 @@ def test_a_bucket_is_purged_when_its_grace_period_ends() -> None:
     assert clean_up(cluster) == [1, 1, 1]
     expiry, notices = cluster.nodes["n1"].background.bucket_cleanup.expiry, list[Any]()
     for node in cluster.nodes.values():
-        node.coordinator.buckets.tell = notices.append
+        node.coordinator.buckets.notify = notices.append
     cluster.pass_time(20)
     cluster.run(expiry.step())
     assert clean_up(cluster) == [0, 0, 0]

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dynamo.errors import AccessDenied, NotOffered
+from dynamo.errors import AccessDenied, UnsupportedFeature
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.extension_points import CoordinatorExtensions
 from dynamo.kernel.coordinator.requests import STRICT, Upload
@@ -30,9 +30,9 @@ def with_bare_n1(**properties: Any) -> tuple[TestCluster, Coordinator]:
 def test_condition_is_rejected_and_guard_is_ignored() -> None:
     cluster, _ = with_bare_n1()
     cluster.put("n1", "k", b"one")
-    with pytest.raises(NotOffered, match="conditional writes"):
+    with pytest.raises(UnsupportedFeature, match="conditional writes"):
         cluster.put("n1", "k", b"two", condition=lambda current: None)
-    with pytest.raises(NotOffered, match="conditional writes"):
+    with pytest.raises(UnsupportedFeature, match="conditional writes"):
         cluster.delete("n1", "k", condition=lambda current: None)
     assert cluster.bodies("n1", "k") == [b"one"]
     guard = Guard(lambda version: False, lambda: AccessDenied("denied", "No."))
@@ -42,7 +42,7 @@ def test_condition_is_rejected_and_guard_is_ignored() -> None:
 
 def test_a_bucket_with_a_quota_takes_no_write_that_nobody_has_checked() -> None:
     cluster, _ = with_bare_n1(max_bytes=100)
-    with pytest.raises(NotOffered, match="quotas"):
+    with pytest.raises(UnsupportedFeature, match="quotas"):
         cluster.put("n1", "k", b"one")
     assert cluster.bodies("n1", "k") == []
 
@@ -52,13 +52,13 @@ def test_files_with_versions_are_neither_replaced_nor_shown_outdated() -> None:
     cluster.put("n1", "k", b"old")
     cluster.run(bare.change_documents("b", lambda _: {VERSIONING: "Enabled"}))
     cluster.put("n2", "k", b"new")
-    with pytest.raises(NotOffered, match="versioning"):
+    with pytest.raises(UnsupportedFeature, match="versioning"):
         cluster.put("n1", "k", b"newer")
-    with pytest.raises(NotOffered, match="versioning"):
+    with pytest.raises(UnsupportedFeature, match="versioning"):
         cluster.delete("n1", "k")
-    with pytest.raises(NotOffered, match="versioning"):
+    with pytest.raises(UnsupportedFeature, match="versioning"):
         cluster.bodies("n1", "k")
-    with pytest.raises(NotOffered, match="versioning"):
+    with pytest.raises(UnsupportedFeature, match="versioning"):
         cluster.run(
             bare.list("b", prefix="", delimiter="", start_after="", limit=9, options=STRICT)
         )
@@ -67,12 +67,12 @@ def test_files_with_versions_are_neither_replaced_nor_shown_outdated() -> None:
 
 def test_contents_are_neither_stored_in_the_clear_nor_served_encrypted() -> None:
     cluster, bare = with_bare_n1()
-    with pytest.raises(NotOffered, match="encryption"):
+    with pytest.raises(UnsupportedFeature, match="encryption"):
         cluster.run(bare.put("b", "k", Upload(body=Body(b"x"), key=bytes(32)), options=STRICT))
     cluster.run(bare.change_documents("b", lambda _: {ENCRYPTION: "AES256"}))
-    with pytest.raises(NotOffered, match="encryption"):
+    with pytest.raises(UnsupportedFeature, match="encryption"):
         cluster.put("n1", "k", b"secret")
     cluster.put("n2", "k", b"secret")
-    with pytest.raises(NotOffered, match="encryption"):
+    with pytest.raises(UnsupportedFeature, match="encryption"):
         cluster.bodies("n1", "k")
     assert cluster.bodies("n2", "k") == [b"secret"]

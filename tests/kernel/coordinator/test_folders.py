@@ -117,7 +117,7 @@ def test_listings_are_those_of_a_model_while_replicas_disagree(
 ) -> None:
     if seed % 2:
         monkeypatch.setattr(scanning, "SCAN_LIMIT", 1 + seed % 5)
-        monkeypatch.setattr(scans, "FETCH", 1 + seed % 3)
+        monkeypatch.setattr(scans, "FETCH_KEYS", 1 + seed % 3)
         monkeypatch.setattr(dead_range_search, "BATCH_KEYS", 1)
         monkeypatch.setattr(dead_range_search, "BATCHES_MAX", 1)
     if seed % 3:

@@ -151,7 +151,7 @@ def test_an_old_record_drops_no_siblings_that_the_bucket_has_kept_since(count: i
     for body in (b"1", b"2"):
         cluster.put("n2", "k", body, context=late.record.context)
     for name in cluster.names:
-        cluster.wait(cluster.nodes[name].local.answer([late] * count))
+        cluster.wait(cluster.nodes[name].local.handle_batch([late] * count))
     assert cluster.bodies("n3", "k") == [b"2", b"1"]
 
 

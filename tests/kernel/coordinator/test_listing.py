@@ -221,7 +221,7 @@ def test_a_listing_includes_keys_that_one_node_cannot_read() -> None:
     cluster = TestCluster(3)
     fill(cluster, ["a", "b", "c"], [])
     node = cluster.nodes["n1"]
-    place = row_keys.row(node.buckets.get("b").bucket_id, b"b")
+    place = row_keys.row_key(node.buckets.get("b").bucket_id, b"b")
     cluster.wait(node.committer.submit(lambda txn: txn.put("records", place, b"\x01\xff")))
     for at in cluster.names:
         assert whole(cluster, at)[0] == ["a", "b", "c"]
@@ -394,4 +394,4 @@ def test_a_listing_reads_only_a_few_corrupt_records_at_the_same_time() -> None:
     for name in ("n2", "n3"):
         cluster.link("n1", name).refuse = note
     assert whole(cluster, "n1")[0] == keys
-    assert 1 < max(arrived.values()) <= 2 * scans.READS_AT_ONCE
+    assert 1 < max(arrived.values()) <= 2 * scans.READ_CONCURRENCY

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from dynamo.errors import MissingChunks, PeerRefused, QuorumNotMet
-from dynamo.kernel.coordinator.bodies.chunk_lists import NAMES_MAX, ChunkLists
+from dynamo.kernel.coordinator.bodies.chunk_lists import CACHED_DIGESTS_MAX, ChunkListCache
 from dynamo.kernel.coordinator.bodies.parts_cache import PARTS_MAX, PartsCache
 from dynamo.kernel.coordinator.bodies.uploads import StoredBody
 from dynamo.kernel.coordinator.requests import RequestOptions
@@ -85,7 +85,7 @@ def test_chunk_digests_are_cached_for_ranges_until_the_file_is_replaced() -> Non
 
 @pytest.mark.parametrize("sizes", [(), (5,) * PAGE_CHUNKS], ids=["equal", "sized"])
 def test_digest_cache_respects_range_bounds_and_memory_limit(sizes: Any) -> None:
-    lists, key, length = ChunkLists(), (b"b", b"k"), sum(sizes) or 10 * PAGE_CHUNKS
+    lists, key, length = ChunkListCache(), (b"b", b"k"), sum(sizes) or 10 * PAGE_CHUNKS
     version = make_draft(write=b"w", size=10**9, etag="e", chunk_size=10)
     pages = [ChunkList((b"d",) * PAGE_CHUNKS, sizes, 0, n * length) for n in range(4)]
     for number in (3, 1, 1):
@@ -94,7 +94,7 @@ def test_digest_cache_respects_range_bounds_and_memory_limit(sizes: Any) -> None
     assert lists.get(key, version, 3 * length, 3 * length + 1) is pages[3]
     for start in (0, length - 1, 2 * length - 1, 2 * length, 4 * length):
         assert lists.get(key, version, start, start + 2) is None
-    for number in range(NAMES_MAX // PAGE_CHUNKS - 1):
+    for number in range(CACHED_DIGESTS_MAX // PAGE_CHUNKS - 1):
         lists.add((b"b", b"%d" % number), version, pages[0])
     assert lists.get(key, version, length, 2 * length) is None
     assert lists.get((b"b", b"0"), version, 0, 1) is pages[0]
@@ -135,7 +135,7 @@ def test_an_older_member_sends_the_whole_record_instead() -> None:
 def test_the_scrub_adds_the_summary_to_a_row_of_an_earlier_release() -> None:
     cluster = cluster_with_a_long_list()
     at, found = cluster.ranking("k")[0], cluster.get("n1", "k")
-    row = row_keys.row(found.bucket.bucket_id, b"k")
+    row = row_keys.row_key(found.bucket.bucket_id, b"k")
     old = RECORD_ROWS["records"].encode_to_send(row, found.record)
     cluster.wait(cluster.nodes[at].committer.submit(lambda txn: txn.put("records", row, old)))
     assert look(cluster, at, r=1).record == found.record
@@ -147,9 +147,9 @@ def test_the_scrub_adds_the_summary_to_a_row_of_an_earlier_release() -> None:
 def test_lists_of_parts_are_cut_at_their_edges_and_take_limited_memory() -> None:
     cache, parts = PartsCache(), [Part(1, 10), Part(2, 0), Part(3, 5), Part(4, 5)]
     index = cache.add(b"few", parts)
-    assert index.between(0, 10) == (parts[:1], 0)
-    assert index.between(9, 11) == (parts[:3], 0)
-    assert index.between(10, 20) == (parts[2:], 10)
+    assert index.parts_between(0, 10) == (parts[:1], 0)
+    assert index.parts_between(9, 11) == (parts[:3], 0)
+    assert index.parts_between(10, 20) == (parts[2:], 10)
     cache.add(b"many", parts[:1] * (PARTS_MAX - 4))
     assert cache.get(b"few") is index
     cache.add(b"more", parts)

@@ -160,8 +160,8 @@ def test_read_without_quorum_fails_in_time_and_names_unresponsive_replicas() -> 
     before = cluster.clock.seconds()
     with pytest.raises(QuorumNotMet) as caught:
         cluster.get("n1", "k", timeout=2.0)
-    assert (caught.value.answered, caught.value.needed) == (1, 2)
-    assert "n3: no answer" in caught.value.why
+    assert (caught.value.responded, caught.value.needed) == (1, 2)
+    assert "n3: no answer" in caught.value.reason
     assert cluster.clock.seconds() - before < 2.1
 
 
@@ -176,7 +176,7 @@ def test_no_timer_is_left_after_a_read_that_fails_early() -> None:
     cluster.link("n3", "n2").hang = True
     with pytest.raises(QuorumNotMet):
         cluster.get("n3", "k")
-    left = cluster.schedule.pending(cluster.nodes["n3"].reactor)
+    left = cluster.schedule.pending_names(cluster.nodes["n3"].reactor)
     assert "Poll._on_timeout" not in left
 
 
@@ -199,7 +199,7 @@ def test_a_replica_that_expects_hints_counts_only_with_the_holder_of_the_hints()
     cluster.told("n3", "n1", "alive")
     with pytest.raises(QuorumNotMet) as caught:
         cluster.get("n3", "k")
-    assert "may miss writes held by n1" in caught.value.why
+    assert "may miss writes held by n1" in caught.value.reason
     cluster.heal("n1")
     assert cluster.bodies("n3", "k") == [b"new"]
 
@@ -264,7 +264,7 @@ def test_a_corrupt_record_does_not_count_as_a_response() -> None:
 
 def spoil(cluster: TestCluster, name: str) -> None:
     node = cluster.nodes[name]
-    place = row_keys.row(node.buckets.get("b").bucket_id, b"k")
+    place = row_keys.row_key(node.buckets.get("b").bucket_id, b"k")
     cluster.wait(node.committer.submit(lambda txn: txn.put("records", place, b"\x01\xff\xff")))
 
 
@@ -301,7 +301,7 @@ def test_a_read_in_an_lww_bucket_returns_only_the_newest_version(delete: bool) -
     node = cluster.nodes[d]
     bucket_id = node.buckets.get("b").bucket_id
     cluster.wait(node.records.merge(bucket_id, b"k", record, latest=True))
-    cluster.wait(node.records.store_for_other(c, bucket_id, b"k", newer, latest=True))
+    cluster.wait(node.records.store_fallback(c, bucket_id, b"k", newer, latest=True))
     for name in (a, b):
         cluster.told(d, name, "dead")
     shown = cluster.live(d, "k", r=1)

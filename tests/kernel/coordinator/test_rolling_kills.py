@@ -7,14 +7,14 @@ from functools import partial
 import pytest
 
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.ops.problems.examiner import why_not_ready
+from dynamo.ops.problems.examiner import not_ready_reason
 from tests.support.cluster import GossipCluster, body_of
 
 TURNS = (("n1", "n2", "n3"), ("n2", "n3", "n1"), ("n3", "n1", "n2"))
 
 
 def is_ready(cluster: GossipCluster, name: str) -> bool:
-    return not why_not_ready(cluster.nodes[name].view, cluster.defaults)
+    return not not_ready_reason(cluster.nodes[name].view, cluster.defaults)
 
 
 @pytest.mark.parametrize("size", [10, 100_000])

@@ -13,7 +13,7 @@ from dynamo.kernel.coordinator.bodies.send_window import (
     GROUP_CHUNKS,
     NEARBY_CHUNKS_MAX,
 )
-from dynamo.runtime.memory_budget import SPARE_PART
+from dynamo.runtime.memory_budget import SPARE_FRACTION
 from tests.support.cluster import Body, TestCluster, body_of
 
 CHUNK = 100
@@ -75,7 +75,7 @@ def test_the_window_opens_on_a_long_fast_link() -> None:
 def test_the_window_uses_only_spare_memory(spare: int) -> None:
     cluster = make_cluster(0.1)
     budget = cluster.nodes["n1"].coordinator.bodies.budget
-    budget.hold(int(budget.limit * SPARE_PART) - spare * CHUNK)
+    budget.hold(int(budget.limit * SPARE_FRACTION) - spare * CHUNK)
     assert upload(cluster, 64)[1] <= spare + GROUP_CHUNKS + BACKLOG_MIN
     assert cluster.hints() == {}
 

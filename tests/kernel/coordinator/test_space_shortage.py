@@ -8,7 +8,7 @@ import pytest
 from blake3 import blake3
 
 from dynamo.errors import StorageFull
-from dynamo.kernel.coordinator.buckets.space_shortage import LASTING_S, cover
+from dynamo.kernel.coordinator.buckets.space_shortage import SHORTAGE_MIN_S, select_victims
 from dynamo.kernel.coordinator.requests import STRICT, Upload
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.fragments import Fragment
@@ -32,7 +32,7 @@ def with_deleted_bucket(content="replica") -> TestCluster:
     if content == "fragment":
         digest = blake3(DATA).digest()
         node.drive.chunks[digest] = DATA
-        row = fragment_rows.row_of(node.buckets.get("b").bucket_id, b"k", bytes(16), 2, 0)
+        row = fragment_rows.row_key(node.buckets.get("b").bucket_id, b"k", bytes(16), 2, 0)
         fragment = Fragment(b"k", (digest, bytes(32)), 2, 0)
         cluster.wait(
             node.records.submit(
@@ -50,7 +50,7 @@ def is_purged_after(cluster, seconds, usable, *, rejects_writes=False) -> bool:
     for pause in (0, seconds):
         cluster.pass_time(pause)
         if rejects_writes:
-            expiry.health.note("chunks", StorageFull())
+            expiry.health.record_fault("chunks", StorageFull())
         cluster.run(expiry.step())
     return not cluster.nodes["n1"].buckets.retained
 
@@ -69,43 +69,45 @@ def is_purged_after(cluster, seconds, usable, *, rejects_writes=False) -> bool:
     ],
 )
 def test_a_purge_must_relieve_the_shortage(content, usable, is_purged) -> None:
-    assert is_purged_after(with_deleted_bucket(content), LASTING_S + 1, usable) == is_purged
+    assert is_purged_after(with_deleted_bucket(content), SHORTAGE_MIN_S + 1, usable) == is_purged
 
 
 @pytest.mark.parametrize(("upload", "is_purged"), [(b"client", False), (b"", True)])
 @pytest.mark.parametrize("is_full", [False, True])
 def test_an_unfinished_upload_causes_no_purge_but_replication_does(upload, is_purged, is_full):
     cluster = with_deleted_bucket()
-    cluster.nodes["n1"].records.uses.add_upload(bytes(32), upload)
-    assert is_purged_after(cluster, LASTING_S + 1, 900_000, rejects_writes=is_full) == is_purged
+    cluster.nodes["n1"].records.pins.add_upload(bytes(32), upload)
+    assert (
+        is_purged_after(cluster, SHORTAGE_MIN_S + 1, 900_000, rejects_writes=is_full) == is_purged
+    )
 
 
 def test_an_unfinished_upload_does_not_make_a_useless_purge_sufficient():
     cluster = with_deleted_bucket()
-    cluster.nodes["n1"].records.uses.add_upload(bytes(32), b"client")
-    assert not is_purged_after(cluster, LASTING_S + 1, -150_000)
+    cluster.nodes["n1"].records.pins.add_upload(bytes(32), b"client")
+    assert not is_purged_after(cluster, SHORTAGE_MIN_S + 1, -150_000)
 
 
 def test_brief_shortages_purge_nothing() -> None:
     cluster = with_deleted_bucket()
     for usable in (0, THRESHOLD, 0):
-        assert not is_purged_after(cluster, LASTING_S - 1, usable)
+        assert not is_purged_after(cluster, SHORTAGE_MIN_S - 1, usable)
 
 
 def test_lasting_rejections_purge_with_a_warning_despite_free_bytes() -> None:
     cluster = with_deleted_bucket()
     notices = []
-    cluster.nodes["n1"].coordinator.buckets.tell = notices.append
-    assert is_purged_after(cluster, LASTING_S + 1, 5 * THRESHOLD, rejects_writes=True)
+    cluster.nodes["n1"].coordinator.buckets.notify = notices.append
+    assert is_purged_after(cluster, SHORTAGE_MIN_S + 1, 5 * THRESHOLD, rejects_writes=True)
     assert [notice.level for notice in notices] == ["warn"]
 
 
 def test_the_selection_is_sufficient_and_minimal() -> None:
-    assert cover({b"old": 5, b"new": 5}, 5) == [b"old"]
+    assert select_victims({b"old": 5, b"new": 5}, 5) == [b"old"]
     rng = Random(1)
     for _ in range(300):
         gains = {b"%d" % number: rng.randrange(10) for number in range(5)}
         missing = rng.randrange(1, 40)
-        chosen = [gains[each] for each in cover(gains, missing)]
+        chosen = [gains[each] for each in select_victims(gains, missing)]
         assert bool(chosen) == (sum(gains.values()) >= missing)
         assert not chosen or sum(chosen) - min(chosen) < missing <= sum(chosen)

@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 
 from dynamo.errors import PeerUnreachable, QuorumNotMet
 from dynamo.kernel.coordinator.replication import ReplicationContext
-from dynamo.kernel.coordinator.timestamp_reads import StampInquiry
+from dynamo.kernel.coordinator.timestamp_reads import TimestampQuery
 from dynamo.kernel.quorum.hedging import JITTER_S
 from dynamo.kernel.quorum.latency import PeerLatency
 from dynamo.kernel.wire.message import PeerReply
@@ -37,8 +37,8 @@ class Question:
         quorum: Any = SimpleNamespace(strict=strict, timeout=10.0)
         unused: Any = None
         replication = ReplicationContext(view, unused, unused, self.clock, unused, unused, unused)
-        inquiry = StampInquiry(replication, StampRead(b"bucket", b"key"), owners, entry, quorum)
-        highest = Deferred.fromCoroutine(inquiry.highest())
+        inquiry = TimestampQuery(replication, StampRead(b"bucket", b"key"), owners, entry, quorum)
+        highest = Deferred.fromCoroutine(inquiry.highest_stamp())
         highest.addErrback(lambda f: f.type).addCallback(self.heard.append)
 
     def _replica(self, name: str) -> Any:

@@ -20,7 +20,7 @@ from dynamo.kernel.coordinator.bodies.chunk_fan_out import (
     SINGLE_CHUNKS,
     WARM_CHUNKS,
 )
-from dynamo.kernel.coordinator.bodies.downloads import SILENT_S
+from dynamo.kernel.coordinator.bodies.downloads import CHUNK_HEDGE_DELAY_S
 from dynamo.kernel.coordinator.bodies.send_window import (
     GROUP_CHUNKS,
 )
@@ -30,7 +30,7 @@ from dynamo.kernel.coordinator.bodies.uploads import (
     StoredBody,
 )
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
-from dynamo.kernel.replica.transfer import TELL_AGAIN_S, deliver_record
+from dynamo.kernel.replica.transfer import NOTIFY_RETRY_S, deliver_record
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.peer_messages import ChunksDiscard
 from dynamo.rest.digests import check_digests
@@ -453,7 +453,7 @@ def test_replica_that_was_partitioned_when_upload_failed_frees_its_chunks_later(
     cluster.pass_time(60)
     assert stored(cluster) == [0, 0, 1]
     cluster.heal()
-    cluster.pass_time(TELL_AGAIN_S + 1)
+    cluster.pass_time(NOTIFY_RETRY_S + 1)
     assert stored(cluster) == [0, 0, 0]
 
 
@@ -501,7 +501,7 @@ def test_a_replica_that_fails_during_a_download_is_replaced(fault: str) -> None:
             setattr(cluster.link(outsider, owners[0]), fault, True)
         return b"".join(pieces)
 
-    assert cluster.run(read(), seconds=SILENT_S + 1) == BIG
+    assert cluster.run(read(), seconds=CHUNK_HEDGE_DELAY_S + 1) == BIG
 
 
 def test_a_download_that_is_closed_early_leaves_nothing_running() -> None:
@@ -523,7 +523,7 @@ def test_a_download_that_is_closed_early_leaves_nothing_running() -> None:
     asked = len(cluster.sent)
     cluster.pass_time(20)
     assert len(cluster.sent) == asked
-    assert cluster.schedule.pending(cluster.nodes["n1"].reactor) == []
+    assert cluster.schedule.pending_names(cluster.nodes["n1"].reactor) == []
 
 
 def test_stalled_uploads_do_not_delay_others() -> None:

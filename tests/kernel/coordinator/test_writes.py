@@ -12,7 +12,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from dynamo.errors import BadRequest, NotReady, QuorumNotMet, StorageFull
 from dynamo.kernel.coordinator.writes import FEW_WRITES
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.replica.transfer import TELL_AGAIN_S
+from dynamo.kernel.replica.transfer import NOTIFY_RETRY_S
 from dynamo.kernel.wire.peer_messages import Merge, Reserve
 from tests.support.cluster import TestCluster
 
@@ -151,7 +151,7 @@ def test_a_write_that_nobody_acknowledged_reaches_all_owners_or_none(arrives: bo
         cluster.wait(writing)
     cluster.pass_time(60)
     cluster.heal()
-    cluster.pass_time(TELL_AGAIN_S + 10)
+    cluster.pass_time(NOTIFY_RETRY_S + 10)
     cluster.hand_off()
     assert [len(cluster.nodes[name].owned("k").versions) for name in (a, b, c)] == [arrives] * 3
     assert cluster.hints() == {}
@@ -207,8 +207,8 @@ def test_a_failed_write_says_how_many_replicas_answered() -> None:
     before = cluster.clock.seconds()
     with pytest.raises(QuorumNotMet) as caught:
         cluster.put("n1", "k")
-    assert (caught.value.answered, caught.value.needed) == (1, 2)
-    assert "n2: refused" in caught.value.why
+    assert (caught.value.responded, caught.value.needed) == (1, 2)
+    assert "n2: refused" in caught.value.reason
     assert cluster.clock.seconds() - before < 0.1
 
 

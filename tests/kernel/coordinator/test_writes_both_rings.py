@@ -85,7 +85,7 @@ def test_a_write_needs_w_acknowledgements_from_each_ring(lost: tuple[str, ...]) 
             cluster.put("n1", "k")
         assert raised.value.needed == 2
         if not known:
-            assert all(f"{name}: refused the connection" in raised.value.why for name in lost)
+            assert all(f"{name}: refused the connection" in raised.value.reason for name in lost)
 
 
 def test_a_write_waits_for_w_owners_of_the_slower_ring() -> None:

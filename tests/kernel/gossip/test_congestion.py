@@ -3,19 +3,19 @@
 import pytest
 
 from dynamo.kernel.gossip.congestion import (
-    FACTOR,
-    PATIENCE_MAX_S,
+    DELAY_FACTOR,
     SAMPLE_AGE_MAX_S,
-    compute_patience_s,
+    SILENCE_GRACE_MAX_S,
+    compute_silence_grace_s,
 )
 from dynamo.kernel.quorum.latency import PeerLatency
 
 
 @pytest.mark.parametrize(
     ("delays", "expected"),
-    [([9], 0), ([0, 9], 0), ([0, 0.25, 9], FACTOR / 4), ([9, 9], PATIENCE_MAX_S)],
+    [([9], 0), ([0, 9], 0), ([0, 0.25, 9], DELAY_FACTOR / 4), ([9, 9], SILENCE_GRACE_MAX_S)],
 )
 def test_patience_follows_the_median_member_and_expires(delays, expected):
     latencies = [PeerLatency(responded_at=0, last_delay_s=delay_s) for delay_s in delays]
-    assert compute_patience_s(latencies, 1) == expected
-    assert compute_patience_s(latencies, SAMPLE_AGE_MAX_S) == 0
+    assert compute_silence_grace_s(latencies, 1) == expected
+    assert compute_silence_grace_s(latencies, SAMPLE_AGE_MAX_S) == 0

@@ -32,7 +32,7 @@ from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Update
 from dynamo.kernel.gossip.swim.messages import Ack, Ping, PingRequest, State
 from dynamo.kernel.gossip.swim.messages import GossipMessage as News
 from dynamo.kernel.gossip.swim.settings import LAN
-from dynamo.kernel.gossip.udp import AT_ONCE_MAX, PENDING_MAX, GossipProtocol
+from dynamo.kernel.gossip.udp import PENDING_MAX, READ_BATCH_MAX, GossipProtocol
 from tests.support.logs import hearing
 from tests.support.swim_machine import CLUSTER, origin, record
 
@@ -82,7 +82,7 @@ class Around:
         self.asked.append((state, Deferred()))
         return self.asked[-1][1]
 
-    def patience_s(self) -> float:
+    def silence_grace_s(self) -> float:
         return 0.0
 
     def member_changed(self, effect: MemberChanged) -> None:
@@ -317,7 +317,7 @@ def test_a_leave_is_saved_then_announced_and_then_gossip_stops() -> None:
 
 def sealed(inner: bytes) -> bytes:
     """Return a datagram of this cluster with these inner bytes and a valid checksum."""
-    inner = GossipCodec(CLUSTER)._cluster + inner
+    inner = GossipCodec(CLUSTER)._cluster_hash + inner
     return bytes([VERSION]) + zlib.crc32(inner).to_bytes(4) + inner
 
 
@@ -362,7 +362,7 @@ def test_hostile_datagrams_are_counted_and_change_nothing() -> None:
         bench.shell.datagramReceived(hostile(rng, good), THERE)
     assert (bench.swim.state(), bench.swim.wake_at, bench.swim.counters) == before
     assert bench.done == []
-    assert bench.shell.heard.keys() == {"b"}
+    assert bench.shell.last_contact.keys() == {"b"}
     assert sum(bench.shell.dropped.values()) == 10_000
     assert set(bench.shell.dropped) >= {"too_long", "truncated", "checksum", "other_cluster"}
 
@@ -391,7 +391,7 @@ def test_valid_datagrams_with_strange_values_do_not_stop_gossip() -> None:
                 saving.called or saving.callback(None)
             bench.clock.advance(0.05)
     assert bench.shell.dropped["malformed"] > 1000
-    assert len(bench.shell.heard) <= len(bench.swim.members())
+    assert len(bench.shell.last_contact) <= len(bench.swim.members())
     bench.saved() if not bench.around.saving[-1][1].called else None
     bench.done.clear()
     bench.clock.pump([0.1] * 300)
@@ -428,7 +428,7 @@ def test_a_flood_of_small_datagrams_leaves_time_for_other_work(size: int) -> Non
     bench.shell.transport = port
     for turn in range(1, 11):
         port.doRead()
-        assert left[0] == 5000 - turn * AT_ONCE_MAX
+        assert left[0] == 5000 - turn * READ_BATCH_MAX
         bench.clock.advance(0)
 
 

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.error import DNSLookupError
 from twisted.internet.task import Clock
 
-from dynamo.kernel.gossip.resolver import AGAIN_S, KEPT_S, LOOK_UPS_MAX, NAMES_MAX, Resolver
+from dynamo.kernel.gossip.resolver import LOOKUPS_MAX, NAMES_MAX, RETRY_S, TTL_S, Resolver
 
 
 class NamedClock(Clock):
@@ -52,17 +52,17 @@ def test_a_name_gives_an_address_to_which_the_own_socket_can_send(
     clock = NamedClock()
     resolver = Resolver(clock)
     resolver.own_ip = own
-    resolver.now("n2.lan:7001")
+    resolver.resolve_cached("n2.lan:7001")
     clock.asked[0][1].callback(found)
-    assert resolver.now("n2.lan:7001") == (chosen, 7001)
+    assert resolver.resolve_cached("n2.lan:7001") == (chosen, 7001)
     assert resolver.is_of_other_family("n2.lan:7001") is is_other
 
 
 def test_ip_addresses_are_not_looked_up() -> None:
     clock = NamedClock()
     resolver = Resolver(clock)
-    assert resolver.now("192.0.2.1:7001") == ("192.0.2.1", 7001)
-    assert resolver.now("[::1]:7001") == ("::1", 7001)
+    assert resolver.resolve_cached("192.0.2.1:7001") == ("192.0.2.1", 7001)
+    assert resolver.resolve_cached("[::1]:7001") == ("::1", 7001)
     assert clock.asked == []
 
 
@@ -70,35 +70,35 @@ def test_a_name_that_does_not_resolve_is_looked_up_again_each_second() -> None:
     clock = NamedClock()
     resolver = Resolver(clock)
     for turn in range(1, 20):
-        assert resolver.now("n2.lan:7001") is None
-        assert resolver.now("n2.lan:7001") is None
+        assert resolver.resolve_cached("n2.lan:7001") is None
+        assert resolver.resolve_cached("n2.lan:7001") is None
         assert len(clock.asked) == turn
         clock.asked[-1][1].errback(DNSLookupError())
-        assert resolver.now("n2.lan:7001") is None
+        assert resolver.resolve_cached("n2.lan:7001") is None
         assert len(clock.asked) == turn
-        clock.advance(AGAIN_S)
-    resolver.now("n2.lan:7001")
+        clock.advance(RETRY_S)
+    resolver.resolve_cached("n2.lan:7001")
     clock.asked[-1][1].callback("192.0.2.2")
-    assert resolver.now("n2.lan:7001") == ("192.0.2.2", 7001)
+    assert resolver.resolve_cached("n2.lan:7001") == ("192.0.2.2", 7001)
 
 
 def test_a_resolved_name_is_looked_up_again_after_half_a_minute() -> None:
     """The old address is used until there is a new one."""
     clock = NamedClock()
     resolver = Resolver(clock)
-    resolver.now("n2.lan:7001")
+    resolver.resolve_cached("n2.lan:7001")
     clock.asked[0][1].callback("192.0.2.2")
-    clock.advance(KEPT_S - 1)
-    assert resolver.now("n2.lan:7001") == ("192.0.2.2", 7001)
+    clock.advance(TTL_S - 1)
+    assert resolver.resolve_cached("n2.lan:7001") == ("192.0.2.2", 7001)
     assert len(clock.asked) == 1
     clock.advance(1)
-    assert resolver.now("n2.lan:7001") == ("192.0.2.2", 7001)
+    assert resolver.resolve_cached("n2.lan:7001") == ("192.0.2.2", 7001)
     clock.asked[1][1].callback("192.0.2.9")
-    assert resolver.now("n2.lan:7001") == ("192.0.2.9", 7001)
-    clock.advance(KEPT_S)
-    resolver.now("n2.lan:7001")
+    assert resolver.resolve_cached("n2.lan:7001") == ("192.0.2.9", 7001)
+    clock.advance(TTL_S)
+    resolver.resolve_cached("n2.lan:7001")
     clock.asked[2][1].errback(DNSLookupError())
-    assert resolver.now("n2.lan:7001") == ("192.0.2.9", 7001)
+    assert resolver.resolve_cached("n2.lan:7001") == ("192.0.2.9", 7001)
 
 
 @pytest.mark.parametrize(
@@ -108,7 +108,7 @@ def test_a_resolved_name_is_looked_up_again_after_half_a_minute() -> None:
 def test_a_malformed_address_is_ignored(address: str) -> None:
     """Addresses come from other machines, so a bad one must not raise an error."""
     clock = NamedClock()
-    assert Resolver(clock).now(address) is None
+    assert Resolver(clock).resolve_cached(address) is None
     assert clock.asked == []
 
 
@@ -118,8 +118,8 @@ def test_a_lookup_that_raises_counts_as_unresolved() -> None:
             raise UnicodeError(name)
 
     resolver = Resolver(Broken())
-    assert resolver.now("a..b:1") is None
-    assert resolver.now("a..b:1") is None
+    assert resolver.resolve_cached("a..b:1") is None
+    assert resolver.resolve_cached("a..b:1") is None
 
 
 @pytest.mark.long
@@ -127,11 +127,11 @@ def test_remembered_names_and_parallel_lookups_are_limited() -> None:
     """Addresses come from other machines, which may send any number of them."""
     clock = NamedClock()
     resolver = Resolver(clock)
-    for i in range(2 * LOOK_UPS_MAX):
-        resolver.now(f"h{i}.lan:1")
-    assert len(clock.asked) == LOOK_UPS_MAX
+    for i in range(2 * LOOKUPS_MAX):
+        resolver.resolve_cached(f"h{i}.lan:1")
+    assert len(clock.asked) == LOOKUPS_MAX
     for i in range(3 * NAMES_MAX):
-        resolver.now(f"g{i}.lan:1")
-        resolver.now(f"10.{i >> 16}.{i >> 8 & 255}.{i & 255}:1")
+        resolver.resolve_cached(f"g{i}.lan:1")
+        resolver.resolve_cached(f"10.{i >> 16}.{i >> 8 & 255}.{i & 255}:1")
         clock.asked[-1][1].called or clock.asked[-1][1].errback(DNSLookupError())
     assert len(resolver._cache) == NAMES_MAX

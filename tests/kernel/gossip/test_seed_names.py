@@ -9,10 +9,10 @@ from unittest.mock import Mock
 import pytest
 from twisted.internet.address import IPv4Address, IPv6Address
 
-from dynamo.kernel.gossip.resolver import KEPT_S
+from dynamo.kernel.gossip.resolver import TTL_S
 from dynamo.kernel.gossip.seeds import Seeds
 from dynamo.kernel.settings import Address
-from dynamo.sim.world.reactor import MachineNames
+from dynamo.sim.world.reactor import MachineResolver
 from tests.support.cluster import CLUSTER_PORT, SECRET, GossipCluster
 
 IPS = {"n1": "10.0.0.1", "n2": "10.0.0.2", "n3": "10.0.0.3"}
@@ -29,7 +29,7 @@ def dns(monkeypatch: pytest.MonkeyPatch) -> list[str]:
             receiver.addressResolved((IPv6Address if ":" in ip else IPv4Address)("UDP", ip, port))
         receiver.resolutionComplete()
 
-    monkeypatch.setattr(MachineNames, "resolveHostName", resolve)
+    monkeypatch.setattr(MachineResolver, "resolveHostName", resolve)
     return ips
 
 
@@ -51,10 +51,10 @@ def test_a_node_bootstraps_no_cluster_while_dns_fails_or_names_other_nodes(dns: 
     cluster = GossipCluster()
     node = cluster.start("n1", cluster=SEEDS)
     cluster.pass_time(30)
-    assert "DNS has returned no address for store.test" in node.view.why_not_joined()
+    assert "DNS has returned no address for store.test" in node.view.not_joined_reason()
     dns += IPS.values()
     cluster.pass_time(30)
-    assert node.view.why_not_joined().startswith("No seed has answered")
+    assert node.view.not_joined_reason().startswith("No seed has answered")
 
 
 def test_nodes_that_were_alone_in_dns_merge_when_it_changes(dns: list[str]) -> None:
@@ -66,7 +66,7 @@ def test_nodes_that_were_alone_in_dns_merge_when_it_changes(dns: list[str]) -> N
         assert node.view.joined
         assert node.ring() == {name}
     dns[:] = IPS.values()
-    cluster.until(cluster.whole, "one cluster", 2 * KEPT_S)
+    cluster.until(cluster.whole, "one cluster", 2 * TTL_S)
 
 
 def test_a_node_starts_if_its_only_seed_is_another_address_of_itself(dns: list[str]) -> None:
@@ -106,8 +106,8 @@ def test_addresses_of_both_families_follow_dns_and_outlast_its_failure(dns: list
     seeds.start()
     cluster.pass_time(1)
     dns.clear()
-    cluster.pass_time(KEPT_S + 1)
+    cluster.pass_time(TTL_S + 1)
     assert seeds.addresses == ["192.0.2.1:1", "[2001:db8::1]:1"]
     dns.append("192.0.2.2")
-    cluster.pass_time(KEPT_S)
+    cluster.pass_time(TTL_S)
     assert seeds.addresses == ["192.0.2.2:1"]

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from dynamo.kernel.gossip.swim.broadcast_queue import BroadcastQueue
 from dynamo.kernel.gossip.swim.member import Liveness, Update
-from dynamo.kernel.gossip.swim.messages import size
+from dynamo.kernel.gossip.swim.messages import encoded_size
 from tests.support.swim_machine import record
 
 ROOM = 100_000
@@ -25,7 +25,7 @@ def test_the_update_that_was_sent_least_often_goes_first() -> None:
     queue.add(Update(record("a")))
     queue.take(ROOM, 9)
     queue.add(Update(record("b")))
-    assert names(queue.take(size(Update(record("b"))), 9)) == ["b"]
+    assert names(queue.take(encoded_size(Update(record("b"))), 9)) == ["b"]
 
 
 def test_larger_updates_go_first_and_then_newer_ones() -> None:
@@ -57,7 +57,7 @@ def test_updates_never_exceed_the_byte_budget() -> None:
     small, large = Update(record("s")), Update(record("l", zone="z" * 200))
     queue.add(small)
     queue.add(large)
-    assert queue.take(size(small), 9) == [small]
+    assert queue.take(encoded_size(small), 9) == [small]
     assert queue.take(0, 9) == []
     assert queue.take(ROOM, 9)[0] == large
 
@@ -67,7 +67,7 @@ def test_a_nodes_own_leave_goes_before_all_other_updates() -> None:
     queue = BroadcastQueue()
     for i in range(500):
         queue.add(Update(record(f"n{i}", zone="z" * 60)))
-    queue.add(Update(record("me", 2, Liveness.LEFT)), first=True)
+    queue.add(Update(record("me", 2, Liveness.LEFT)), urgent=True)
     for _ in range(3):
         assert names(queue.take(300, 9))[0] == "me"
 
@@ -97,7 +97,7 @@ def test_no_update_is_lost_or_sent_too_often(rnd: random.Random, limit: int) -> 
     while len(queue):
         room = rnd.randrange(150, 900)
         taken = queue.take(room, limit)
-        assert sum(map(size, taken)) <= room
+        assert sum(map(encoded_size, taken)) <= room
         assert len(set(names(taken))) == len(taken)
         for name in names(taken):
             sent[name] = sent.get(name, 0) + 1

@@ -42,7 +42,7 @@ from dynamo.kernel.gossip.swim.messages import (
     Ping,
     PingRequest,
     State,
-    size,
+    encoded_size,
 )
 from tests.support.examples import examples
 from tests.support.swim_machine import Bed, origin, record, sent
@@ -212,7 +212,7 @@ def test_no_packet_is_too_large(
 def test_the_largest_message_leaves_room_for_the_largest_record() -> None:
     big = record("n" * NAME_BYTES_MAX, 2**52, address="a" * ADDRESS_BYTES_MAX)
     request = PingRequest(origin(big), 2**32 - 1, big.name, 2**32 - 1, big.address, 30_000, ())
-    assert size(request) + MEMBER_BYTES_MAX + NAME_BYTES_MAX + 8 <= MESSAGE_BYTES_MAX
+    assert encoded_size(request) + MEMBER_BYTES_MAX + NAME_BYTES_MAX + 8 <= MESSAGE_BYTES_MAX
 
 
 @pytest.mark.parametrize("count", [15, 16, 17, 254, 255, 256, 257, 65535, 65536, 65537])
@@ -318,7 +318,7 @@ def _framed(one: GossipCodec, message: bytes) -> bytes:
     """Return a datagram with a valid checksum around any bytes."""
     import zlib
 
-    inner = one._cluster + message
+    inner = one._cluster_hash + message
     return b"\x01" + zlib.crc32(inner).to_bytes(4) + inner
 
 
@@ -326,12 +326,12 @@ def test_pings_from_elsewhere_use_up_no_updates() -> None:
     """With a secret, an attacker can still send an old ping again."""
     bed = Bed().know(*[record(f"m{i}") for i in range(5)])
     old = Ping(origin(record("m1")), 1, "me", bed.swim.me.identity)
-    waiting = bed.swim.pending
+    waiting = bed.swim.pending_updates
     assert waiting > 0
     for _ in range(100):
         ((where, answer),) = sent(bed.receive(old, "attacker:1"), Ack)
         assert (where, answer.updates) == ("attacker:1", ())
-    assert bed.swim.pending == waiting
+    assert bed.swim.pending_updates == waiting
 
 
 def test_a_long_message_has_less_space_for_updates() -> None:

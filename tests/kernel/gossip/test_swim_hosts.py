@@ -6,12 +6,12 @@ import pytest
 
 from dynamo.kernel.gossip.swim import suspicion
 from dynamo.kernel.gossip.swim.settings import LAN
-from dynamo.kernel.hosts import by_host, host_of
+from dynamo.kernel.hosts import host_of, members_by_host
 from tests.support.swim_network import SwimNetwork
 
 
 def test_a_host_confirms_a_suspicion_once_and_never_its_own() -> None:
-    running = suspicion.suspect(LAN, 0.0, 9, "a/2")
+    running = suspicion.start_suspicion(LAN, 0.0, 9, "a/2")
     assert [running.confirm(name) for name in ("a", "b/3", "b", "c")] == [False, True, False, True]
 
 
@@ -27,11 +27,11 @@ def test_helpers_run_on_third_hosts_if_there_are_any() -> None:
 @pytest.mark.long
 def test_one_unresponsive_process_reveals_its_dead_host(seed: int) -> None:
     net = SwimNetwork(seed)
-    own = by_host(net.grow_hosts(5, 6))["n4"]
+    own = members_by_host(net.grow_hosts(5, 6))["n4"]
     net.seconds_until_dead(own)
     suspected = [net.events("suspected", name)[0].at for name in own]
     assert max(suspected) < min(suspected) + LAN.probe_deadline
-    shortest, _ = suspicion.bounds(LAN, 5)
+    shortest, _ = suspicion.timeout_bounds(LAN, 5)
     assert net.now < max(suspected) + shortest + LAN.probe_interval
 
 

@@ -25,7 +25,7 @@ from dynamo.kernel.gossip.swim.member import (
     MemberRecord,
     Role,
     Update,
-    check,
+    validate_member,
     validation_error,
 )
 from dynamo.kernel.gossip.swim.settings import LAN
@@ -106,9 +106,9 @@ def test_only_live_members_are_added_by_gossip(liveness: Liveness) -> None:
 def test_a_second_accusation_by_the_same_member_changes_nothing() -> None:
     bed = Bed().know(record("b"))
     assert events(bed.hear(Update(record("b", 1, SUSPECT), "x"))) == [("suspected", "b")]
-    before = bed.swim.pending
+    before = bed.swim.pending_updates
     assert events(bed.hear(Update(record("b", 1, SUSPECT), "x"))) == []
-    assert bed.swim.pending == before
+    assert bed.swim.pending_updates == before
 
 
 def test_a_suspicion_of_an_old_incarnation_is_ignored() -> None:
@@ -158,7 +158,7 @@ def test_an_old_update_does_not_revive_a_dead_member() -> None:
     """The node answers it with the news that the member is dead."""
     bed = Bed().know(record("b", 1, DEAD), record("c"))
     bed.run(30)
-    assert bed.swim.pending == 0
+    assert bed.swim.pending_updates == 0
     effects = bed.hear(Update(record("b", 1))) + bed.run(0.01)
     assert bed.liveness("b") == "dead"
     assert record("b", 1, DEAD) in told(effects)
@@ -258,7 +258,7 @@ def test_members_that_are_gone_do_not_fill_the_memory() -> None:
         name = f"job-{i}"
         liveness = LEFT if i % 2 else DEAD
         bed.hear(Update(record(name)), Update(record(name, 2, liveness), "x"))
-        assert bed.swim.pending <= 4096
+        assert bed.swim.pending_updates <= 4096
     assert len(bed.swim.state().members) <= 2 * 1.25 * LAN.tombstone_max + 1
 
 
@@ -292,9 +292,9 @@ def test_records_that_are_too_large_are_rejected() -> None:
     with pytest.raises(TooLarge):
         bed.swim.update_description(bed.now, meta=b"x" * (META_BYTES_MAX + 1))
     with pytest.raises(TooLarge):
-        check(record("b", zone="z" * 600))
+        validate_member(record("b", zone="z" * 600))
     with pytest.raises(BadRequest):
-        check(record("b", weight=float("nan")))
+        validate_member(record("b", weight=float("nan")))
     bed.swim.update_description(bed.now, meta=b"x" * META_BYTES_MAX)
     assert bed.swim.me.meta == b"x" * META_BYTES_MAX
 
@@ -333,7 +333,7 @@ def test_invalid_records_are_ignored(member: MemberRecord) -> None:
 
 def test_each_liveness_state_has_a_display_name() -> None:
     """These names appear in `/v1/cluster`."""
-    assert [x.word for x in Liveness] == ["alive", "suspect", "dead", "left"]
+    assert [x.label for x in Liveness] == ["alive", "suspect", "dead", "left"]
 
 
 def test_time_may_start_at_any_number() -> None:
@@ -360,9 +360,9 @@ def test_no_updates_are_queued_without_peers() -> None:
     """Otherwise updates would pile up (serf#78, alertmanager#1409)."""
     bed = Bed().know(record("b"))
     bed.hear(Update(record("b", 1, LEFT)))
-    assert bed.swim.pending > 0
+    assert bed.swim.pending_updates > 0
     bed.run(5)
-    assert bed.swim.pending == 0
+    assert bed.swim.pending_updates == 0
 
 
 @pytest.mark.long
@@ -373,7 +373,7 @@ def test_a_flood_of_new_names_does_not_fill_the_memory() -> None:
         bed.hear(Update(record(f"flood-{i}")))
     assert len(bed.swim.members()) == MEMBERS_MAX + 1
     assert bed.swim.counters["members_full"] == 50
-    assert bed.swim.pending <= 4096
+    assert bed.swim.pending_updates <= 4096
     assert bed.swim.counters["rumours_dropped"] > 0
 
 

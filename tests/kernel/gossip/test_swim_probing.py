@@ -103,7 +103,7 @@ def test_a_failed_probe_of_a_suspect_confirms_the_suspicion() -> None:
 def test_a_suspect_is_declared_dead_when_the_suspicion_ends() -> None:
     bed = bed_with(record("b"), record("c"))
     bed.hear(Update(record("b", 1, SUSPECT), "c"))
-    low, _ = suspicion.bounds(LAN, 3)
+    low, _ = suspicion.timeout_bounds(LAN, 3)
     bed.run(low - 0.01)
     assert bed.liveness("b") == "suspect"
     bed.run(0.02)
@@ -114,11 +114,11 @@ def test_confirmations_shorten_a_suspicion() -> None:
     """Without them it lasts the longest time, and with all of them the shortest."""
     for sources, share in ((["x"], 6.0), (["x", "h1", "h2", "h3"], 1.0)):
         bed = bed_with(record("b"), *HELPERS, record("x"))
-        low, _ = suspicion.bounds(LAN, bed.swim._table.running)
+        low, _ = suspicion.timeout_bounds(LAN, bed.swim._table.running_count)
         for source in sources:
             bed.hear(Update(record("b", 1, SUSPECT), source))
         running = bed.swim._liveness._suspicions["b"]
-        assert running.ends_at - running.start == pytest.approx(share * low)
+        assert running.ends_at - running.started_at == pytest.approx(share * low)
 
 
 def test_a_member_that_answers_only_over_tcp_stays_alive() -> None:
@@ -135,7 +135,7 @@ def test_a_member_that_answers_only_over_tcp_stays_alive() -> None:
     assert bed.liveness("b") == "alive"
     ping = bed.until_ping("b")
     ack(bed, record("b"), ping.number)
-    assert bed.swim._table.get("b").blocked is False  # type: ignore[union-attr]
+    assert bed.swim._table.get("b").is_udp_blocked is False  # type: ignore[union-attr]
 
 
 def test_probes_over_tcp_can_be_switched_off() -> None:
@@ -328,7 +328,7 @@ def test_answered_requests_delay_the_end_of_a_suspicion() -> None:
     limit."""
     bed = bed_with(record("b"), record("c"))
     bed.hear(Update(record("b", 1, SUSPECT), "c"))
-    low, high = suspicion.bounds(LAN, 3)
+    low, high = suspicion.timeout_bounds(LAN, 3)
     bed.run(low / 2)
     bed.swim.report_request(bed.now, "b", True)
     bed.run(low * 0.9)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.kernel.gossip.swim.effects import Reminded, ReminderEnded
+from dynamo.kernel.gossip.swim.effects import ReminderEnded, ReminderReceived
 from dynamo.kernel.gossip.swim.member import Liveness, Update
 from dynamo.kernel.gossip.swim.messages import Ack, Reminder
 from dynamo.kernel.membership.peer_health import Observation, PeerHealth
@@ -46,7 +46,7 @@ def test_older_release_is_suspected_and_its_refutation_ends_the_reminder() -> No
 
 def test_a_node_begins_to_catch_up_before_it_answers_a_reminder() -> None:
     effects = Bed().know(B).receive(Reminder(origin(B), 7), B.address)
-    assert effects[0] == Reminded("b", is_unreachable=False)
+    assert effects[0] == ReminderReceived("b", is_unreachable=False)
     assert [(address, ack.number) for address, ack in sent(effects, Ack)] == [(B.address, 7)]
 
 
@@ -56,7 +56,7 @@ def test_abandoned_member_is_trusted_again_only_after_a_handshake(
 ) -> None:
     health, has_handshake = PeerHealth.DOWN, False
     for sign in signs:
-        health = health.after(sign)
+        health = health.next_state(sign)
         is_lost = sign in (Observation.APPEARED, Observation.WENT_DOWN, Observation.TIMED_OUT)
         has_handshake = sign is Observation.HANDSHAKE_DONE or (has_handshake and not is_lost)
         assert has_handshake or health is not PeerHealth.READY

@@ -29,7 +29,7 @@ def test_new_member_gets_a_random_position_in_the_probe_order() -> None:
         table = MemberTable(bed.swim._local.rng)
         for i in range(5):
             table.put(record(f"m{i}"), 0.0)
-        places.add(table._order.index("m4"))
+        places.add(table._probe_order.index("m4"))
     assert places == {0, 1, 2, 3, 4}
 
 
@@ -58,7 +58,7 @@ def test_a_random_choice_has_different_members_that_match() -> None:
         assert all(e.member.liveness is Liveness.ALIVE for e in chosen)
     table.remove("m0")
     assert table.get("m0") is None
-    assert table.running == 40
+    assert table.running_count == 40
 
 
 def test_joins_and_leaves_do_not_disturb_the_present_round() -> None:
@@ -68,14 +68,14 @@ def test_joins_and_leaves_do_not_disturb_the_present_round() -> None:
         table = MemberTable(rng)
         for i in range(20):
             table.put(record(f"m{i}"), 0.0)
-        while table._next < len(table._order):
+        while table._next_index < len(table._probe_order):
             table.next_target()
         visited = [_name(table) for _ in range(10)]
         for i in range(10):
             table.put(record(f"new{i}"), 0.0)
         for name in visited[:5]:
             table.remove(name)
-        rest = [_name(table) for _ in range(len(table._order) - table._next)]
+        rest = [_name(table) for _ in range(len(table._probe_order) - table._next_index)]
         assert not set(rest) & set(visited)
         assert {f"m{i}" for i in range(20)} <= set(rest) | set(visited)
 
@@ -85,7 +85,7 @@ def test_the_order_is_shuffled_after_each_round() -> None:
     table = MemberTable(Bed().swim._local.rng)
     for i in range(12):
         table.put(record(f"m{i}"), 0.0)
-    while table._next < len(table._order):
+    while table._next_index < len(table._probe_order):
         table.next_target()
     rounds = [tuple(_name(table) for _ in range(12)) for _ in range(5)]
     assert len(set(rounds)) == 5

@@ -25,11 +25,11 @@ from dynamo.kernel.gossip.swim.suspicion import Suspicion
 )
 def test_confirmations_shorten_a_suspicion(confirmed: int, seconds: float) -> None:
     """Three of them are needed for the shortest time. The times range from 2 to 30 s."""
-    assert suspicion.timeout(2.0, 30.0, confirmed, 3) == pytest.approx(seconds, abs=0.005)
+    assert suspicion.suspicion_timeout(2.0, 30.0, confirmed, 3) == pytest.approx(seconds, abs=0.005)
 
 
 def test_a_suspicion_is_short_if_nobody_can_confirm_it() -> None:
-    assert suspicion.timeout(2.0, 30.0, 0, 0) == 2.0
+    assert suspicion.suspicion_timeout(2.0, 30.0, 0, 0) == 2.0
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_a_suspicion_depends_on_members_and_confirmations(
     settings = attrs.evolve(
         LAN, confirmations=3, suspicion_max_multiplier=2.0, suspicion_multiplier=0.5
     )
-    running = suspicion.suspect(settings, 0.0, members, "a")
+    running = suspicion.start_suspicion(settings, 0.0, members, "a")
     for i in range(confirmed):
         running.confirm(f"b{i}")
     assert running.ends_at == pytest.approx(seconds, abs=0.001)
@@ -86,16 +86,16 @@ def test_suspicions_last_longer_in_larger_clusters() -> None:
     """The shortest time is multiplier * max(1, log10 n) * interval. The longest is six times that,
     or the same without Lifeguard."""
     settings = attrs.evolve(LAN, suspicion_multiplier=4.0)
-    lows = [round(suspicion.bounds(settings, n)[0], 1) for n in (1, 5, 10, 15, 100, 1000)]
+    lows = [round(suspicion.timeout_bounds(settings, n)[0], 1) for n in (1, 5, 10, 15, 100, 1000)]
     assert lows == [4.0, 4.0, 4.0, 4.7, 8.0, 12.0]
-    assert suspicion.bounds(settings, 10) == (4.0, 24.0)
-    assert suspicion.bounds(attrs.evolve(settings, lifeguard=False), 10) == (4.0, 4.0)
-    assert suspicion.needed(attrs.evolve(settings, lifeguard=False), 100) == 0
+    assert suspicion.timeout_bounds(settings, 10) == (4.0, 24.0)
+    assert suspicion.timeout_bounds(attrs.evolve(settings, lifeguard=False), 10) == (4.0, 4.0)
+    assert suspicion.required_confirmations(attrs.evolve(settings, lifeguard=False), 100) == 0
 
 
 def test_a_pause_of_the_process_does_not_count_for_a_suspicion() -> None:
     running = Suspicion(0.0, 2.0, 2.0, 0, "a")
-    running.shift(5.0)
+    running.postpone(5.0)
     assert running.ends_at == 7.0
 
 

@@ -17,7 +17,7 @@ from dynamo.kernel.gossip.swim.effects import (
     ProbeByStream,
     SendDatagram,
 )
-from dynamo.kernel.gossip.swim.introductions import LEAP_MAX, WAITING_MAX
+from dynamo.kernel.gossip.swim.introductions import CHALLENGES_MAX, LEAP_MAX
 from dynamo.kernel.gossip.swim.member import (
     INCARNATION_MAX,
     Liveness,
@@ -34,7 +34,7 @@ from dynamo.kernel.gossip.swim.messages import (
     Ping,
     PingRequest,
     State,
-    size,
+    encoded_size,
 )
 from tests.support.examples import examples
 from tests.support.swim_machine import origin, record
@@ -205,7 +205,7 @@ def test_no_response_to_an_unknown_peer_is_longer_than_its_message(
         node.swim.update_description(QUIET.now, meta=random.randbytes(100))
     effects = node.swim.receive(QUIET.now, STRANGER, message)
     sent = [e for e in effects if isinstance(e, SendDatagram) and e.address == STRANGER]
-    assert sum(size(e.message) for e in sent) <= size(message)
+    assert sum(encoded_size(e.message) for e in sent) <= encoded_size(message)
 
 
 @pytest.mark.parametrize("loss", [0.0, 0.2])
@@ -235,7 +235,7 @@ def test_the_number_of_members_to_confirm_is_bounded() -> None:
     is dropped."""
     net = cluster()
     sender = signed_by(net, "n1")
-    for member in invented(3 * WAITING_MAX):
+    for member in invented(3 * CHALLENGES_MAX):
         tell(net, "n0", GossipMessage(sender, (Update(member),)))
     counts = net.nodes["n0"].swim.counters
-    assert counts["hearsay"] == 2 * WAITING_MAX
+    assert counts["hearsay"] == 2 * CHALLENGES_MAX

@@ -72,7 +72,7 @@ def test_a_forged_counter_that_is_already_on_disk_is_ignored() -> None:
     floor = HUGE.to_bytes(8) + bytes(8) + b"n1"
     cluster.wait(
         node.records.submit(
-            lambda txn, _: write_fact(txn, actor_epochs.FLOOR, floor), frees_space=True
+            lambda txn, _: write_fact(txn, actor_epochs.DOT_FLOOR, floor), frees_space=True
         )
     )
     cluster.put("n1", "k")

@@ -32,6 +32,6 @@ def test_reads_switch_although_three_disks_are_full(
     told.hindered.update(dict.fromkeys(full, DISK_BLOCKER))
     rings = {"ring": Ring(old, 32, 3), "second_ring": Ring(new, 32, 3)}
     here = LayoutProgress("n1", told, SimpleNamespace(acked_version=uses, synced=synced, **rings))
-    here.follow(layout, 100.0)
-    here.follow(layout, 100.0 + FOLLOW_S)
+    here.track_layout(layout, 100.0)
+    here.track_layout(layout, 100.0 + FOLLOW_S)
     assert here.can_advance(layout) == advances

@@ -13,7 +13,7 @@ import pytest
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
-from dynamo.errors import PeerBroke, PeerUnreachable
+from dynamo.errors import PeerProtocolError, PeerUnreachable
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.membership.handshake import CONCURRENCY, POLL_S, RETRY_S, Handshakes
@@ -90,7 +90,11 @@ class Scripted:
         if self.answer is not None:
             reply = self.answer(op)
             is_valid = isinstance(reply, op.reply_type)
-            return succeed(reply) if is_valid else fail(PeerBroke(self.name, "sent another reply"))
+            return (
+                succeed(reply)
+                if is_valid
+                else fail(PeerProtocolError(self.name, "sent another reply"))
+            )
         if isinstance(op, peer_messages.BucketMerge):
             return self.buckets.merge(op.buckets).addCallback(
                 lambda held: peer_messages.BucketsReply(tuple(held))
@@ -149,9 +153,9 @@ class Bench:
     def admit(self, hello: NodeInfo) -> bool:
         return True
 
-    def caught_up_with(self, name: str) -> None: ...
+    def record_sync(self, name: str) -> None: ...
 
-    def complain(self, name: str) -> None: ...
+    def report_unreachable(self, name: str) -> None: ...
 
     async def learn_layout(self, replica: Any, hello: NodeInfo) -> None:
         self.learnt.append((replica.name, hello.layout))
@@ -165,7 +169,7 @@ class Bench:
         return self.peers.hint_holders()
 
     def take(self, member: MemberRecord, appeared: bool = True) -> tuple[PeerState, Scripted]:
-        known = self.handshakes.meet(member, appeared=appeared)
+        known = self.handshakes.update_member(member, appeared=appeared)
         return known, self.remotes[member.address]
 
 
@@ -181,17 +185,17 @@ def test_peer_is_unresponsive_if_it_receives_a_request_but_never_replies() -> No
     bench = Bench()
     known, b = bench.take(B)
     b.is_silent()
-    assert known.silent
+    assert known.is_silent
     b.refuses = True
     bench.clock.advance(RETRY_S)
-    assert not known.silent
+    assert not known.is_silent
     b.refuses = False
     bench.clock.advance(RETRY_S)
     b.is_silent()
-    assert known.silent
+    assert known.is_silent
     bench.clock.advance(RETRY_S)
     b.says()
-    assert not known.silent
+    assert not known.is_silent
 
 
 def test_moved_member_needs_a_handshake_at_its_new_address() -> None:
@@ -200,9 +204,9 @@ def test_moved_member_needs_a_handshake_at_its_new_address() -> None:
     _, before = bench.take(B)
     _, now = bench.take(record("b", 2, role=Role.ACTIVE, address="elsewhere:1"))
     before.is_silent()
-    assert bench.peers.unmet == {"b"}
+    assert bench.peers.awaiting_handshake == {"b"}
     now.says()
-    assert bench.peers.unmet == set()
+    assert bench.peers.awaiting_handshake == set()
 
 
 def test_a_new_peer_is_settled_after_the_exchange_of_bucket_states() -> None:
@@ -233,7 +237,11 @@ def test_an_unresponsive_peer_is_asked_again_while_gossip_sees_it_alive() -> Non
     known, b = bench.take(B)
     for turn in range(1, 5):
         b.is_silent()
-        assert (known.asked, known.health.has_handshake, len(b.asked)) == (True, False, turn)
+        assert (known.handshake_attempted, known.health.has_handshake, len(b.asked)) == (
+            True,
+            False,
+            turn,
+        )
         bench.clock.advance(RETRY_S)
         assert len(b.asked) == turn + 1
     bench.take(B.with_liveness(Liveness.DEAD), appeared=False)
@@ -262,7 +270,7 @@ def test_a_peer_has_one_handshake_at_a_time() -> None:
     """Other callers wait for the same handshake."""
     bench = Bench()
     known, b = bench.take(B)
-    waits = [bench.handshakes.begin(known) for _ in range(3)]
+    waits = [bench.handshakes.ensure_handshake(known) for _ in range(3)]
     assert len(b.asked) == 1
     b.says()
     assert all(wait.called for wait in waits)
@@ -274,8 +282,8 @@ def test_a_handshake_that_fails_immediately_has_ended() -> None:
     known, b = bench.take(B)
     b.says()
     b.refuses = True
-    assert bench.handshakes.begin(known).called
-    assert known.asking is None
+    assert bench.handshakes.ensure_handshake(known).called
+    assert known.handshake is None
 
 
 @pytest.mark.parametrize(
@@ -309,7 +317,7 @@ def test_a_peer_that_does_not_belong_to_the_cluster_is_not_settled(
     [
         lambda op: peer_messages.ChunksReply(()),
         lambda op: peer_messages.BucketsReply((TWO,), False),
-        lambda op: (_ for _ in ()).throw(PeerBroke("b", "nonsense")),
+        lambda op: (_ for _ in ()).throw(PeerProtocolError("b", "nonsense")),
     ],
 )
 def test_a_peer_with_invalid_responses_is_not_settled(answer: Callable[[Any], Any]) -> None:
@@ -449,7 +457,7 @@ def test_a_stopped_node_asks_no_peer() -> None:
     bench.handshakes.stop()
     b.is_silent()
     bench.clock.advance(10)
-    assert bench.handshakes.begin(known).called
+    assert bench.handshakes.ensure_handshake(known).called
     assert len(b.asked) == 1
     assert bench.clock.getDelayedCalls() == []
 
@@ -521,7 +529,7 @@ def test_a_peer_that_waits_for_its_handshake_is_asked_once() -> None:
     late, peer = talks[-1]
     told: list[bool] = []
     for _ in range(3):
-        bench.handshakes.begin(late).addCallback(lambda _: told.append(True))
+        bench.handshakes.ensure_handshake(late).addCallback(lambda _: told.append(True))
     talks[0][1].says()
     assert len(peer.asked) == 1
     assert told == []
@@ -545,13 +553,13 @@ def test_a_member_reports_its_release_disk_and_traffic_while_it_is_up() -> None:
     b.says()
     told = bench.status()
     assert (told.version, told.started, told.disk, told.traffic) == (None, None, None, None)
-    bench.handshakes.begin(known)
+    bench.handshakes.ensure_handshake(known)
     facts = {"disk": DiskSpace(100, 40), "traffic": TrafficReport(2.5, 0.1, 3), "started": 7.5}
     b.says(version="1.2", **facts)
     told = bench.status()
     assert told.version == "1.2"
     assert {name: getattr(told, name) for name in facts} == facts
-    bench.handshakes.meet(B.with_liveness(Liveness.DEAD), appeared=False)
+    bench.handshakes.update_member(B.with_liveness(Liveness.DEAD), appeared=False)
     told = bench.status()
     assert (told.version, told.started, told.disk, told.traffic) == (None, None, None, None)
 
@@ -563,9 +571,9 @@ def test_the_clock_of_a_peer_does_not_seem_to_stop_while_its_handshakes_do_not_e
     b.says(time=1000.0)
     bench.clock.advance(80)
     b.buckets, b.answer = table(), lambda op: peer_messages.ChunksReply(())
-    bench.handshakes.begin(known)
+    bench.handshakes.ensure_handshake(known)
     b.says(time=1080.0)
-    assert known.clock_ahead(1080.0, 80.0) == 0
+    assert known.clock_offset(1080.0, 80.0) == 0
 
 
 def test_a_peer_gets_only_the_bucket_states_that_it_lacks() -> None:

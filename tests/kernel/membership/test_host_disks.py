@@ -30,8 +30,8 @@ def test_disks_get_no_sizes_beside_a_member_that_would_ignore_them() -> None:
     plain = Layout(1, 1, (FIRST, RingMember("n2")))
     host = host_members([SMALL], ready=["n1/2"], older=["n2"])
     assert (host.own_members(plain), host.own_members(ELSEWHERE)) == ((FIRST,), ())
-    assert host.invited(plain) == 1
-    assert "Upgrade n2" in host.why_fewer(plain)
+    assert host.invited_count(plain) == 1
+    assert "Upgrade n2" in host.shortfall_reason(plain)
 
 
 def test_a_host_that_has_lost_its_list_keeps_the_disks_that_the_ring_knows() -> None:
@@ -57,4 +57,4 @@ def test_a_replaced_disk_stays_however_long_the_new_one_takes() -> None:
     host.own_members(LAYOUT)
     clock.advance(GATHER_S)
     assert set(host.own_members(LAYOUT)) == set(LAYOUT.members)
-    assert "does not use its disk /new yet" in host.why_fewer(LAYOUT)
+    assert "does not use its disk /new yet" in host.shortfall_reason(LAYOUT)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred
 
-from dynamo.kernel.ring.layout.layout import Layout, are_compatible, without
+from dynamo.kernel.ring.layout.layout import Layout, are_compatible, without_members
 from tests.support.cluster import GossipCluster
 from tests.support.cluster_node import TestNode
 
@@ -20,13 +20,13 @@ def removed_and_back() -> tuple[GossipCluster, TestNode]:
     cluster.until(lambda: cluster.nodes["n2"].liveness()["n1"] == "dead", "n1 is held dead")
 
     def make(base: Layout) -> Layout | None:
-        return base.change(without(base.next_members, "n1"), removed="n1")
+        return base.change(without_members(base.next_members, "n1"), removed="n1")
 
     Deferred.fromCoroutine(cluster.nodes["n2"].view.layouts.propose(make, 5.0))
 
     def through() -> bool:
         layouts = [node.view.layouts for node in cluster.up]
-        return all(x.layout.stage == "steady" and not x.layout.knows("n1") for x in layouts)
+        return all(x.layout.stage == "steady" and not x.layout.has_member("n1") for x in layouts)
 
     cluster.until(through, "n1 is removed")
     back = cluster.start("n1")
@@ -39,7 +39,7 @@ def test_requests_of_a_removed_member_are_rejected() -> None:
     """Its disk may still hold files that have been deleted since, and whose tombstones
     are purged."""
     cluster, back = removed_and_back()
-    assert not back.view.layout.knows("n1")
+    assert not back.view.layout.has_member("n1")
     assert not back.view.joined
     for node in cluster.up:
         if node is not back:

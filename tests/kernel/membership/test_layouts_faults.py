@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import NotReady
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.kernel.ring.layout.layout import FOLLOWING, Layout
+from dynamo.kernel.ring.layout.layout import LAGGING_ADVICE, Layout
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.wire import control_messages
 from tests.support.cluster import GossipCluster
@@ -85,7 +85,7 @@ def test_only_the_majority_side_of_a_split_changes_the_ring(first: str) -> None:
             cluster.until(lambda: again.done, "it is answered")
             assert again.failed
         settle(cluster, "n2", "n3", "n4", "n5")
-        assert n1.layout_store.out
+        assert n1.layout_store.has_left
         assert not n1.view.joined
 
 
@@ -109,13 +109,13 @@ def test_a_member_that_missed_a_ring_change_adopts_it_before_it_serves(has_bucke
     assert n3.view.layout.version == old
     cluster.until(lambda: n3.view.joined, "n3 serves")
     assert n3.view.layout == n1.view.layout
-    assert n3.node_state.refilling
+    assert n3.node_state.is_refilling
     cluster.pass_time(3)
     now = n1.view.layout.version
     assert n3.view.layouts.acked_layout("n3") == n1.view.layouts.acked_layout("n3") == now
     n3.refills = True
     settle(cluster, "n1", "n2", "n3", "n4")
-    assert not n3.node_state.refilling
+    assert not n3.node_state.is_refilling
 
 
 def test_a_member_that_was_down_during_a_pending_change_needs_no_recovery() -> None:
@@ -130,7 +130,7 @@ def test_a_member_that_was_down_during_a_pending_change_needs_no_recovery() -> N
     n3 = cluster.start("n3", "n1")
     cluster.until(lambda: n3.view.joined, "n3 serves")
     assert n3.view.layout == n1.view.layout
-    assert not n3.node_state.refilling
+    assert not n3.node_state.is_refilling
     cluster.nodes["n4"].syncs = True
     settle(cluster, "n1", "n2", "n3", "n4")
 
@@ -151,7 +151,7 @@ def test_a_member_recovers_its_data_if_the_ring_has_changed_and_is_the_same_agai
     n3 = cluster.start("n3", "n1")
     n3.refills = False
     cluster.until(lambda: n3.view.joined, "n3 serves")
-    assert n3.node_state.refilling
+    assert n3.node_state.is_refilling
 
 
 def test_a_member_recovers_its_data_if_a_change_was_cancelled_and_begun_again_without_it() -> None:
@@ -179,7 +179,7 @@ def test_a_member_recovers_its_data_if_a_change_was_cancelled_and_begun_again_wi
     cluster.until(lambda: n2.view.layout.stage == "steady", "n5 is out")
     cluster.heal()
     cluster.until(lambda: layouts_of_n1.layout == n2.view.layout, "n1 knows that, too")
-    assert n1.node_state.refilling
+    assert n1.node_state.is_refilling
 
 
 @pytest.mark.parametrize("is_empty", [True, False])
@@ -201,7 +201,7 @@ def test_an_empty_node_stays_although_the_dead_one_of_its_name_is_being_removed(
     for node in cluster.up:
         node.syncs = True
     settle(cluster, "n1", "n2", "n3", *(["n4"] if is_empty else []))
-    assert n4.layout_store.out is not is_empty
+    assert n4.layout_store.has_left is not is_empty
 
 
 def test_a_member_that_was_removed_while_it_was_down_never_serves_again() -> None:
@@ -219,8 +219,8 @@ def test_a_member_that_was_removed_while_it_was_down_never_serves_again() -> Non
             cluster.pass_time(0.1)
             served.append(n4.view.joined)
         assert not any(served)
-        assert n4.layout_store.out
-        assert "they lack the files that had no other replica" in n4.view.why_not_joined()
+        assert n4.layout_store.has_left
+        assert "they lack the files that had no other replica" in n4.view.not_joined_reason()
         assert one_ring(cluster, "n1", "n2", "n3")
 
 
@@ -231,12 +231,12 @@ def test_a_member_that_has_left_does_not_warn_of_lost_files() -> None:
     settle(cluster)
     ask(cluster, changes(n4).leave())
     settle(cluster, "n1", "n2", "n3", "n5")
-    cluster.until(lambda: n4.layout_store.out, "n4 knows")
+    cluster.until(lambda: n4.layout_store.has_left, "n4 knows")
     version = n1.view.layout.version
     ask(cluster, changes(n5).leave())
     cluster.until(lambda: n4.view.layout.version > version, "n4 hears of the next change")
-    assert "The other members have all its data" in n4.view.why_not_joined()
-    assert "lack" not in n4.view.why_not_joined()
+    assert "The other members have all its data" in n4.view.not_joined_reason()
+    assert "lack" not in n4.view.not_joined_reason()
 
 
 @pytest.mark.long
@@ -302,7 +302,7 @@ def test_the_second_member_continues_a_change_if_the_first_hangs() -> None:
         took = cluster.until(lambda: n2.view.layout.stage == "going", "n2 has taken the step")
         assert 2 < took < 6
         cluster.pass_time(1)
-        behind = f"Not yet using layout {version + 1}: n1. {FOLLOWING}"
+        behind = f"Not yet using layout {version + 1}: n1. {LAGGING_ADVICE}"
         assert n2.view.layouts.waits_for() == [behind]
         cluster.until(lambda: n2.view.layout.stage == "steady", "the others go on without n1", 15)
         assert n1.view.layout.stage == "coming"
@@ -358,7 +358,7 @@ def test_a_change_that_was_decided_but_not_adopted_is_completed() -> None:
         adopt = LayoutStore.adopt
 
         def crash(self: LayoutStore, layout: Layout, **more: bool) -> Deferred[bool]:
-            if self is n4.layout_store and layout.knows("n4"):
+            if self is n4.layout_store and layout.has_member("n4"):
                 n4.kill()
                 return Deferred()
             return adopt(self, layout, **more)
@@ -425,7 +425,7 @@ def emptied(cluster: GossipCluster) -> tuple[TestNode, TestNode, TestNode]:
     n3 = cluster.start("n3", "n1", wipe=True)
     n3.refills = False
     cluster.until(lambda: n3.view.joined, "n3 serves")
-    assert n3.node_state.refilling
+    assert n3.node_state.is_refilling
     return n1, n2, n3
 
 
@@ -449,7 +449,7 @@ def test_a_vote_after_a_lost_disk_counts_only_if_all_members_vote() -> None:
     n2 = cluster.start("n2", "n1")
     cluster.until(lambda: n1.view.layout.version > before.version, "the others have voted")
     assert n1.view.layout.members == before.members
-    assert n3.node_state.refilling, "for its vote it need not have its data back"
+    assert n3.node_state.is_refilling, "for its vote it need not have its data back"
     settle(cluster)
     n2.kill()
     dead(cluster, "n2", for_=n1)
@@ -466,7 +466,7 @@ def test_a_dead_member_can_be_removed_if_only_one_member_remembers_its_votes() -
     settle(cluster, "n1", "n3")
     n3.refills = True
     cluster.pass_time(1)
-    assert not n3.node_state.refilling
+    assert not n3.node_state.is_refilling
 
 
 def test_dead_members_are_removed_together_if_too_few_remember_their_votes() -> None:
@@ -495,7 +495,7 @@ def test_if_a_majority_of_members_have_forgotten_their_votes_all_must_be_up(toge
     settle(cluster)
     before = n1.view.layout
     for node in (n1, n2):
-        node.layout_store.forget()
+        node.layout_store.mark_vote_lost()
     if not together:
         n3.kill()
         dead(cluster, "n3", for_=n1)
@@ -525,7 +525,7 @@ def test_a_ring_change_does_not_wait_for_a_disk_recovery() -> None:
     cluster.until(lambda: n3.view.joined, "n3 serves")
     cluster.start("n4", "n1")
     settle(cluster, "n1", "n2", "n3", "n4")
-    assert n3.node_state.refilling
+    assert n3.node_state.is_refilling
 
 
 def test_a_node_without_an_actor_name_has_no_vote() -> None:
@@ -560,4 +560,4 @@ def test_an_emptied_node_recovers_if_its_cluster_finds_it_before_it_bootstraps(m
     n1.layout_store.node_state.refill_watchers.append(lambda: recoveries.append(True))
     cluster.until(lambda: n1.view.layout.version > 0, "n1 has the layout", 60)
     assert recoveries
-    assert n1.layout_store.forgot_until > 1
+    assert n1.layout_store.votes_lost_until > 1

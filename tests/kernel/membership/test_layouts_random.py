@@ -38,7 +38,7 @@ class Story:
         cluster = self.cluster
         cluster.heal()
         for name in sorted(cluster.nodes):
-            if not cluster.nodes[name].alive and not cluster.nodes[name].layout_store.out:
+            if not cluster.nodes[name].alive and not cluster.nodes[name].layout_store.has_left:
                 self._start(name)
         cluster.until(lambda: one_ring(cluster), "one ring", 120)
         cluster.pass_time(40)
@@ -52,7 +52,7 @@ class Story:
         known = {
             n
             for n in nodes
-            if nodes[n].layout_store.layout.version and not nodes[n].layout_store.out
+            if nodes[n].layout_store.layout.version and not nodes[n].layout_store.has_left
         }
         seeds = sorted((known or {*FIRST}) - {name})
         node = self.cluster.start(name, *seeds)
@@ -66,13 +66,17 @@ class Story:
             self._some().kill()
 
     def _start_again(self) -> None:
-        down = [s for s in self.cluster.nodes.values() if not s.alive and not s.layout_store.out]
+        down = [
+            s for s in self.cluster.nodes.values() if not s.alive and not s.layout_store.has_left
+        ]
         if down:
             self._start(self.rng.choice(sorted(down, key=lambda node: node.name)).name)
 
     def _join(self) -> None:
         """Start a new member. One that left or was removed comes back under another name."""
-        inside = [name for name, node in self.cluster.nodes.items() if not node.layout_store.out]
+        inside = [
+            name for name, node in self.cluster.nodes.items() if not node.layout_store.has_left
+        ]
         if len(inside) < 7:
             self._start(f"n{len(self.cluster.nodes) + 1}")
 

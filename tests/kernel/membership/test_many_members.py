@@ -20,7 +20,7 @@ from dynamo.kernel.membership.actor_allocation import ActorAllocator
 from dynamo.kernel.membership.handshake import SUSPECT_S
 from dynamo.kernel.membership.layout.progress import FOLLOW_S, LayoutProgress
 from dynamo.kernel.membership.peer_table import PeerTable
-from dynamo.kernel.ring.layout.layout import FOLLOWING, Layout, without
+from dynamo.kernel.ring.layout.layout import LAGGING_ADVICE, Layout, without_members
 from dynamo.kernel.ring.layout.paxos import AcceptorState
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
@@ -85,7 +85,7 @@ def test_a_removed_node_is_not_added_again_when_another_joins() -> None:
     for node in cluster.up:
         node.syncs = False
     n4 = cluster.start("n4", "n1")
-    cluster.until(lambda: cluster.nodes["n1"].view.layout.knows("n4"), "n4 is joining")
+    cluster.until(lambda: cluster.nodes["n1"].view.layout.has_member("n4"), "n4 is joining")
     cluster.pass_time(1)
     cluster.apart("n4")
     cluster.until(lambda: cluster.nodes["n1"].liveness()["n4"] == "dead", "n4 seems dead")
@@ -94,7 +94,7 @@ def test_a_removed_node_is_not_added_again_when_another_joins() -> None:
     cluster.heal()
     for node in cluster.up:
         node.syncs = True
-    cluster.until(lambda: n4.layout_store.out, "n4 hears of it", 60)
+    cluster.until(lambda: n4.layout_store.has_left, "n4 hears of it", 60)
     cluster.start("n5", "n1")
     cluster.until(lambda: one_ring(cluster, "n1", "n2", "n3", "n5"), "n5 has joined")
     assert cluster.nodes["n1"].swim.member("n4").role is Role.LEAVING  # type: ignore[union-attr]
@@ -106,7 +106,7 @@ def test_a_joining_node_is_added_only_if_it_uses_the_current_layout() -> None:
     cluster.form("n1", "n2", "n3")
     peers = cluster.nodes["n1"].view.peers
     layout = cluster.nodes["n1"].view.layout
-    there = Layout(layout.version, layout.birth, without(layout.members, "n2"))
+    there = Layout(layout.version, layout.birth, without_members(layout.members, "n2"))
     known = peers.by_name["n2"]
     for role, goes_by, joins in (
         (Role.JOINING, layout.version, ["n2"]),
@@ -137,7 +137,7 @@ def test_update_about_one_member_does_not_check_all_members() -> None:
     with patch.object(PeerTable, "_holds_hints", noted):
         n1.view.report_request("n2", False)
         assert looked == ["n2"]
-        assert n1.view.is_doubtful("n2")
+        assert n1.view.is_suspected("n2")
         cluster.pass_time(SUSPECT_S + 0.01)
         assert n1.view.is_healthy("n2")
         assert len(set(looked)) <= 2
@@ -163,7 +163,7 @@ class Told:
     def blocker(self, name: str) -> str:
         return self.hindered.get(name, "")
 
-    def ask_again(self, name: str) -> None:
+    def poll_member(self, name: str) -> None:
         self.asked_again.append(name)
 
 
@@ -191,7 +191,7 @@ def test_the_member_that_delays_a_layout_is_checked_first() -> None:
     assert not here.is_acked_by_all(layout)
     assert not here.can_advance(layout)
     assert set(asked) == {"n9"}
-    assert here.waits_for(layout) == [f"Not yet using layout 7: n9. {FOLLOWING}"]
+    assert here.waits_for(layout) == [f"Not yet using layout 7: n9. {LAGGING_ADVICE}"]
     records["n9"] = record("n9", layout=7, synced=6)
     assert here.is_acked_by_all(layout)
     assert not here.can_advance(layout)
@@ -266,8 +266,8 @@ def test_a_layout_waits_only_a_moment_for_a_member_that_cannot_follow() -> None:
     records["n2"] = record("n2", layout=6, synced=6)
     told = Told(records)
     here = followers(told, layout)
-    here.follow(layout, 100.0)
-    here.follow(layout, 100.0 + FOLLOW_S)
+    here.track_layout(layout, 100.0)
+    here.track_layout(layout, 100.0 + FOLLOW_S)
     assert (here.can_advance(layout), told.asked_again) == (False, ["n2"])
     told.hindered["n2"] = "its disk is full"
     assert here.can_advance(layout)
@@ -312,7 +312,7 @@ def test_actors_learnt_during_a_commit_are_stored_by_the_next_one() -> None:
     nobody: Any = None
     naming = ActorAllocator(node_state, nobody, nobody, nobody)
     for name in MANY:
-        naming.note(name, name)
+        naming.record_actor(name, name)
     commits = 0
     while waiting:
         waiting.pop()()
@@ -331,7 +331,7 @@ def test_the_latest_actor_of_a_member_is_remembered() -> None:
     nobody: Any = None
     naming = ActorAllocator(node_state, nobody, nobody, nobody)
     for actor in ("n2", "n2~3", "n2", "n2~2", ""):
-        naming.note("n2", actor)
+        naming.record_actor("n2", actor)
     assert node_state.actors == {"n2": "n2~3"}
 
 
@@ -341,13 +341,15 @@ def test_a_granted_vote_leaves_out_what_the_proposer_already_has() -> None:
     members = tuple(RingMember(name) for name in MANY)
     layout, value = Layout(3, 5, members), Layout(4, 5, members, members[1:], True)
     mine, theirs = (2, "n1"), (1, "n2")
-    promised = control_messages.vote(layout, AcceptorState(4, mine, theirs, value), True, False)
+    promised = control_messages.make_vote(
+        layout, AcceptorState(4, mine, theirs, value), True, False
+    )
     assert promised.layout == Layout(3, 5)
     assert promised.promise.value == value
-    accepted = control_messages.vote(layout, AcceptorState(4, mine, mine, value), True, False)
+    accepted = control_messages.make_vote(layout, AcceptorState(4, mine, mine, value), True, False)
     assert accepted.yes
     assert (accepted.layout, accepted.promise.value) == (Layout(3, 5), None)
-    refused = control_messages.vote(layout, AcceptorState(4, mine), False, False)
+    refused = control_messages.make_vote(layout, AcceptorState(4, mine), False, False)
     assert refused.layout == layout
-    overtaken = control_messages.vote(value, AcceptorState(4, mine), True, False)
+    overtaken = control_messages.make_vote(value, AcceptorState(4, mine), True, False)
     assert overtaken.layout == value

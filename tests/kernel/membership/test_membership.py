@@ -29,7 +29,7 @@ def test_a_fresh_node_bootstraps_a_cluster_alone(seeds: tuple[str, ...]) -> None
     assert (n1.node_state.actor, n1.node_state.cluster) == ("n1", "test/8")
     assert n1.swim.me.role is Role.ACTIVE
     assert n1.ring() == {"n1"}
-    assert n1.view.why_not_joined() == ""
+    assert n1.view.not_joined_reason() == ""
 
 
 def test_a_fresh_node_joins_through_one_seed() -> None:
@@ -47,7 +47,7 @@ def test_a_fresh_node_waits_until_a_seed_answers() -> None:
     n3 = cluster.start("n3", "n1", "n2")
     cluster.pass_time(120)
     assert not n3.view.joined
-    assert "No seed has answered" in n3.view.why_not_joined()
+    assert "No seed has answered" in n3.view.not_joined_reason()
     cluster.start("n1", "n1")
     assert cluster.until(cluster.whole, "n3 has joined") < 5
     assert n3.node_state.actor == "n3"
@@ -72,7 +72,7 @@ def test_a_restarted_node_serves_though_all_others_are_dead() -> None:
         node.kill()
     n1 = cluster.start("n1", "n1", "n2", "n3")
     assert not n1.view.joined
-    assert "Asking the other members" in n1.view.why_not_joined()
+    assert "Asking the other members" in n1.view.not_joined_reason()
     cluster.until(lambda: n1.view.joined, "n1 serves", 3)
     assert n1.ring() == {"n1", "n2", "n3"}
     cluster.until(lambda: set(n1.liveness().values()) == {"dead"}, "they are dead", 30)
@@ -122,7 +122,7 @@ def test_a_node_does_not_serve_while_its_name_is_taken(settings: dict[str, Any])
     cluster.pass_time(10)
     assert holder.view.joined
     assert not twin.view.joined
-    assert "10.0.0.2:7000 is named 'n2' too" in twin.view.why_not_joined()
+    assert "10.0.0.2:7000 is named 'n2' too" in twin.view.not_joined_reason()
     holder.kill()
     cluster.until(lambda: twin.view.joined, "the newcomer has the name", 30)
     cluster.until(cluster.whole, "all know")
@@ -135,7 +135,7 @@ def test_a_node_gives_up_if_its_name_stays_taken() -> None:
     cluster.form("n1", "n2")
     twin = cluster.start("n2", "n1", address="10.0.0.99:7000", drive=Drive())
     cluster.pass_time(90)
-    assert "The name 'n2' belongs to another node" in twin.view.why_not_joined()
+    assert "The name 'n2' belongs to another node" in twin.view.not_joined_reason()
     assert not twin.view.joined
     left = twin.view.announce_stop()
     assert left.called
@@ -161,7 +161,7 @@ def test_a_node_with_another_cluster_name_or_partition_count_never_serves(
         assert cluster.nodes["n1"].liveness().keys() == {"n2"}
         assert cluster.nodes["n1"].view.gossip.dropped["other_cluster"] > 0
     else:
-        assert "cluster.partitions" in n3.view.why_not_joined()
+        assert "cluster.partitions" in n3.view.not_joined_reason()
 
 
 def test_a_node_of_another_cluster_is_not_mistaken_for_a_dead_member() -> None:
@@ -213,11 +213,11 @@ def test_a_restarted_node_that_knows_no_members_waits_for_its_seeds() -> None:
     n2.kill()
     n1.kill()
     n2 = cluster.start("n2", "n1")
-    assert n2.node_state.remembered == []
+    assert n2.node_state.saved_members == []
     assert n2.node_state.actor == "n2"
     cluster.pass_time(30)
     assert not n2.view.joined
-    assert "No seed" in n2.view.why_not_joined()
+    assert "No seed" in n2.view.not_joined_reason()
     cluster.start("n1")
     cluster.until(cluster.whole, "they are together")
 
@@ -228,12 +228,12 @@ def test_the_last_node_continues_without_seeds_that_left() -> None:
     cluster = GossipCluster()
     n1, n2 = cluster.form("n1", "n2")
     cluster.run(n1.changing.leave(force=True))
-    cluster.until(lambda: n1.layout_store.out and n2.ring() == {"n2"}, "n1 has left")
+    cluster.until(lambda: n1.layout_store.has_left and n2.ring() == {"n2"}, "n1 has left")
     n1.stop()
     cluster.pass_time(5)
     n2 = cluster.start("n2", "n1")
     cluster.pass_time(5)
-    assert "No seed" in n2.view.why_not_joined()
+    assert "No seed" in n2.view.not_joined_reason()
     cluster.until(lambda: n2.view.joined, "n2 serves", 10)
     assert actor_epochs.current_actor(n2.engine.view(), "n2") != "n2"
     cluster.start("n3", "n2")
@@ -291,7 +291,7 @@ def test_an_emptied_node_that_bootstrapped_a_cluster_has_forgotten_its_votes() -
     n1 = cluster.start("n1", wipe=True)
     cluster.until(lambda: n1.ring() == {"n1"}, "n1 is alone", 1)
     cluster.until(lambda: n1.ring() == {"n1", "n2", "n3"}, "the others have found it", 30)
-    assert n1.layout_store.forgot_until == 2
+    assert n1.layout_store.votes_lost_until == 2
 
 
 def test_an_old_machine_whose_name_was_taken_resurrects_no_deleted_file() -> None:
@@ -306,13 +306,13 @@ def test_an_old_machine_whose_name_was_taken_resurrects_no_deleted_file() -> Non
     old.kill()
     cluster.until(lambda: n1.liveness()["n3"] == "dead", "n3 is dead")
     new = cluster.start("n3", "n1", address="10.0.0.33:7000", wipe=True)
-    cluster.until(lambda: new.view.joined and not new.node_state.refilling, "n3 is replaced")
+    cluster.until(lambda: new.view.joined and not new.node_state.is_refilling, "n3 is replaced")
     for key in keys:
         cluster.delete("n1", key)
     cluster.until(lambda: not any(n.tombstone_collector.pending() for n in cluster.up), "all gone")
     back = cluster.start("n3", "n1", address=cluster.address("n3"), drive=old.drive)
     cluster.pass_time(20)
-    assert "is a former data directory of n3" in back.view.why_not_joined()
+    assert "is a former data directory of n3" in back.view.not_joined_reason()
     assert not any(cluster.live(name, key) for name in ("n1", "n2") for key in keys)
 
 

@@ -50,7 +50,7 @@ def test_a_node_with_an_empty_disk_waits_for_its_cluster() -> None:
     cluster.apart("n3")
     cluster.pass_time(60)
     assert emptied.view.layout.version == 0
-    why = emptied.view.why_not_joined()
+    why = emptied.view.not_joined_reason()
     assert why.startswith("n1 and n2 belong to this cluster and must answer first.")
     for other in ("n1", "n2"):
         cluster.link("n3", other).refuse = lambda op: None

@@ -11,9 +11,9 @@ from dynamo.errors import NotReady
 from dynamo.kernel.gossip.swim import reminders
 from dynamo.kernel.gossip.swim.effects import MemberChanged, OperatorNotice
 from dynamo.kernel.membership.handshake import SUSPECT_S
-from dynamo.kernel.membership.membership import EVENTS_KEPT
+from dynamo.kernel.membership.membership import EVENTS_MAX
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.kernel.ring.layout.layout import Layout, without
+from dynamo.kernel.ring.layout.layout import Layout, without_members
 from dynamo.runtime.pause_detector import LONG_PAUSE_S
 from tests.support.cluster import GossipCluster
 from tests.support.cluster_node import Drive, TestNode
@@ -32,15 +32,15 @@ def test_a_suspected_member_is_suspect_until_it_is_dead() -> None:
     cluster = GossipCluster()
     n1, *_ = cluster.form("n1", "n2", "n3")
     view = n1.view
-    assert (view.is_healthy("n2"), view.is_doubtful("n2")) == (True, False)
+    assert (view.is_healthy("n2"), view.is_suspected("n2")) == (True, False)
     cluster.nodes["n2"].kill()
     cluster.until(lambda: view.suspected_members() == ["n2"], "n2 is suspected")
-    assert (view.is_healthy("n2"), view.is_doubtful("n2")) == (False, True)
+    assert (view.is_healthy("n2"), view.is_suspected("n2")) == (False, True)
     cluster.until(lambda: n1.liveness()["n2"] == "dead", "n2 is dead")
-    assert (view.is_healthy("n2"), view.is_doubtful("n2")) == (False, False)
+    assert (view.is_healthy("n2"), view.is_suspected("n2")) == (False, False)
     assert view.is_healthy("n1")
     assert not view.is_healthy("nobody")
-    assert not view.is_doubtful("nobody")
+    assert not view.is_suspected("nobody")
 
 
 def test_a_member_is_suspect_for_a_second_after_a_failed_request() -> None:
@@ -50,12 +50,12 @@ def test_a_member_is_suspect_for_a_second_after_a_failed_request() -> None:
     cluster.pass_time(20)
     revision = n1.view.revision
     n1.view.report_request("n2", False)
-    assert n1.view.is_doubtful("n2")
+    assert n1.view.is_suspected("n2")
     assert n1.view.revision == revision + 1
     cluster.pass_time(SUSPECT_S / 2)
     n1.view.report_request("n2", False)
     cluster.pass_time(SUSPECT_S * 0.9)
-    assert n1.view.is_doubtful("n2")
+    assert n1.view.is_suspected("n2")
     assert n1.view.revision == revision + 1
     cluster.pass_time(SUSPECT_S * 0.2)
     assert n1.view.is_healthy("n2")
@@ -81,7 +81,7 @@ def test_a_returning_member_is_healthy_once_bucket_states_were_exchanged() -> No
     assert not n1.view.is_healthy("n2")
     assert "n2" in n1.view.hint_holders()
     cluster.pass_time(3)
-    assert not n1.view.is_doubtful("n2"), "nothing waits for it any more"
+    assert not n1.view.is_suspected("n2"), "nothing waits for it any more"
     assert "n2" not in n1.view.hint_holders()
     told: list[tuple[str, str]] = []
     n1.view.watch_members(lambda name, liveness: told.append((name, liveness)))
@@ -137,13 +137,13 @@ def test_a_node_knows_that_its_process_stalled(profile: str) -> None:
 
 
 def test_a_pause_that_is_shorter_than_a_reminder_needs_no_catch_up() -> None:
-    assert round((reminders.SENT_MAX - 1) * reminders.STEP_MIN_S, 3) >= LONG_PAUSE_S
+    assert round((reminders.TRANSMISSIONS_MAX - 1) * reminders.RETRANSMIT_MIN_S, 3) >= LONG_PAUSE_S
     cluster = GossipCluster()
     n1, *_ = cluster.form("n1", "n2", "n3")
     cluster.pass_time(10)
     n1.pauses.start()
     cluster.schedule.now += LONG_PAUSE_S - 0.05
-    assert n1.view.may_lack_writes()
+    assert n1.view.may_have_missed_writes()
     assert not n1.view.may_be_stale()
     cluster.schedule.now += 0.1  # The same reactor iteration continues.
     assert n1.view.may_be_stale()
@@ -204,7 +204,7 @@ def test_catch_up_ends_despite_a_rounding_remainder(
         cluster.schedule.now += seconds
 
     cluster.schedule.now = 1023.9283554482596
-    n1.view.peers.unmet.add("n2")
+    n1.view.peers.awaiting_handshake.add("n2")
     monkeypatch.setattr(n1.view, "_handshake_with", ask)
     cluster.run(n1.view.catch_up())
     assert waits == [1.0]
@@ -278,8 +278,8 @@ def test_a_removed_node_serves_until_the_others_have_its_data() -> None:
     cluster.until(lambda: n1.ring() == n2.ring() == {"n1", "n2"}, "n3 is out")
     cluster.until(lambda: n1.view.layout.stage == "steady", "it is done")
     cluster.until(lambda: not n3.view.joined, "n3 knows")
-    assert "not in the ring any more" in n3.view.why_not_joined()
-    assert n3.layout_store.out
+    assert "not in the ring any more" in n3.view.not_joined_reason()
+    assert n3.layout_store.has_left
 
 
 def test_a_new_node_has_the_same_ring_as_the_others_though_a_member_is_stopped() -> None:
@@ -316,7 +316,7 @@ def take_out(by: TestNode, name: str) -> Deferred[Layout]:
     """Ask for the removal of a member, as an operator does."""
 
     def make(base: Layout) -> Layout | None:
-        return base.change(without(base.next_members, name), removed=name)
+        return base.change(without_members(base.next_members, name), removed=name)
 
     return Deferred.fromCoroutine(by.view.layouts.propose(make, 5.0))
 
@@ -327,7 +327,7 @@ def take_out(by: TestNode, name: str) -> Deferred[Layout]:
 def watched(node: TestNode) -> tuple[object, ...]:
     """Return the state whose changes must change `epoch`."""
     view, names = node.view, sorted(node.liveness())
-    health = [(n, view.is_healthy(n), view.is_doubtful(n)) for n in names]
+    health = [(n, view.is_healthy(n), view.is_suspected(n)) for n in names]
     return view.layout.version, health, sorted(view.peers.returning)
 
 
@@ -378,7 +378,7 @@ def test_only_the_last_hundred_events_are_kept() -> None:
         n1.view.member_changed(
             MemberChanged("suspected", record("x", incarnation), None, "told by n2")
         )
-    assert len(n1.view.events) == EVENTS_KEPT
+    assert len(n1.view.events) == EVENTS_MAX
     assert n1.view.events[-1].member == "x"
 
 

@@ -26,7 +26,7 @@ def test_a_node_that_skipped_a_release_does_not_join_again_until_the_others_fit(
     n3 = cluster.start("n3", "n1", speaks=(2, 3))
     cluster.pass_time(5)
     assert not n3.view.joined
-    assert n3.view.why_not_joined() == (
+    assert n3.view.not_joined_reason() == (
         "A member runs release 0.1, which is too old for release 0.3 on this node; do not skip a "
         "release when you upgrade."
     )
@@ -54,7 +54,7 @@ def test_a_node_that_is_too_old_for_all_others_does_not_join_again() -> None:
     n3 = cluster.start("n3", "n1", speaks=(0, 1))
     cluster.pass_time(5)
     assert not n3.view.joined
-    assert "runs release 0.3, which is too new for release 0.1" in n3.view.why_not_joined()
+    assert "runs release 0.3, which is too new for release 0.1" in n3.view.not_joined_reason()
     assert cluster.nodes["n1"].view.is_healthy("n2")
 
 
@@ -64,7 +64,7 @@ def test_new_node_with_an_incompatible_release_cannot_join_the_ring() -> None:
     n3 = cluster.start("n3", "n1", speaks=(2, 3))
     cluster.pass_time(5)
     assert not n3.view.joined
-    assert "too old for release 0.3" in n3.view.why_not_joined()
+    assert "too old for release 0.3" in n3.view.not_joined_reason()
     assert n1.ring() == {"n1", "n2"}
 
 

@@ -6,10 +6,10 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults
 
-from dynamo.kernel.membership.layout.ring_cache import KEPT, RingCache
+from dynamo.kernel.membership.layout.ring_cache import CACHE_SIZE, RingCache
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 
 A, B = RingMember("a"), RingMember("b")
 
@@ -38,9 +38,9 @@ def test_the_rings_of_a_layout_are_built_once_and_in_advance() -> None:
 
 
 def test_the_ring_that_was_used_least_recently_is_dropped() -> None:
-    rings = RingCache(Ring((), 8, 2), run_here)
+    rings = RingCache(Ring((), 8, 2), run_inline)
     first = rings.get((A,))
-    for number in range(KEPT):
+    for number in range(CACHE_SIZE):
         rings.get((RingMember(f"n{number}"),))
     assert rings.get((A,)) is not first
     assert rings.get((A,)) == first

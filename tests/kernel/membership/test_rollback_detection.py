@@ -43,7 +43,7 @@ class Scene:
         return self.renewals[-1]
 
     def renews(self, *hellos: NodeInfo, silent: bool = False) -> bool:
-        if renewed := self.rollback.renew_epoch_if_reset(hellos, silent=silent):
+        if renewed := self.rollback.renew_epoch_if_reset(hellos, has_silent_peer=silent):
             renewed.addCallback(self._after)
         return self.rollback.is_renewing
 
@@ -84,7 +84,7 @@ def test_a_node_whose_disk_was_reset_waits_for_its_new_actor_epoch() -> None:
     assert len(scene.renewals) == 1
     scene.renewals[0].callback(None)
     assert scene.went_on == 1
-    assert scene.rollback.found
+    assert scene.rollback.is_confirmed
     assert not scene.renews(told), "once is enough"
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.records.commit_summary import SEEN, WatermarkStore
+from dynamo.kernel.storage.records.commit_summary import WATERMARK_PREFIX, WatermarkStore
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.sim.world.memory_engine import MemoryEngine
 
@@ -15,7 +15,7 @@ def origin(commit: int, name: str = "n2", boot: str = "b") -> MessageOrigin:
 def loaded(engine: MemoryEngine) -> dict[str, dict[str, MessageOrigin]]:
     book = WatermarkStore()
     book.load(engine.view())
-    assert not book.sightings.news
+    assert not book.sightings.unsaved
     return book.sightings.by_name
 
 
@@ -49,7 +49,7 @@ def test_a_stored_number_is_not_written_again() -> None:
     book.sightings.record_message(origin(3))
     engine.commit([book.write])
     engine.commit([book.write])
-    engine.commit([lambda txn: txn.delete("meta", SEEN + b"n2")])
+    engine.commit([lambda txn: txn.delete("meta", WATERMARK_PREFIX + b"n2")])
     engine.commit([book.write])
     assert loaded(engine) == {}
 
@@ -59,5 +59,5 @@ def test_a_corrupt_row_is_ignored() -> None:
     for name in ("n2", "n3"):
         book.sightings.record_message(origin(3, name))
     engine.commit([book.write])
-    engine.commit([lambda txn: txn.put("meta", SEEN + b"n2", b"?")])
+    engine.commit([lambda txn: txn.put("meta", WATERMARK_PREFIX + b"n2", b"?")])
     assert list(loaded(engine)) == ["n3"]

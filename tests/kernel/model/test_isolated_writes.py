@@ -8,7 +8,7 @@ from dynamo.features.versioning.rules.file_versions import make_delete_marker
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.documents import make_documents
-from dynamo.kernel.model.formats.upload_names import marker, parts_prefix
+from dynamo.kernel.model.formats.upload_names import marker_key, parts_prefix
 from dynamo.kernel.model.formats.versions import VERSIONING
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import Record, make_draft
@@ -21,14 +21,16 @@ VERSIONED = BucketProperties(documents=make_documents({VERSIONING: "Enabled"}))
 
 def written(at_ms: int, *, isolated: bool = True, actor: str = "n1", body: bytes = b"x") -> Record:
     draft = make_draft(write=body, size=1, etag="e", body=body)
-    draft = isolated_writes.mark(draft) if isolated else draft
+    draft = isolated_writes.mark_isolated(draft) if isolated else draft
     return Record().put(draft, actor=actor, stamp=at_ms << LOGICAL_BITS)
 
 
 def move(
     record: Record, present: Bucket = NEW, key: bytes = b"k", missed: bool = False
 ) -> tuple[bytes, Record]:
-    return isolated_writes.move(OLD.bucket_id, key, record, present, now_ms=9000, missed=missed)
+    return isolated_writes.carry_over(
+        OLD.bucket_id, key, record, present, now_ms=9000, missed=missed
+    )
 
 
 @pytest.mark.parametrize(
@@ -60,8 +62,8 @@ def test_bucket_is_recreated_only_for_a_write_after_its_deletion() -> None:
     assert not needed(written(80_000))
     assert not needed(written(6000, isolated=False))
     assert not needed(written(6000), GONE.restore())
-    assert not needed(written(6000), key=marker("k", "0" * 12 + "u").encode())
-    deleted = isolated_writes.mark(make_delete_marker(b"w"))
+    assert not needed(written(6000), key=marker_key("k", "0" * 12 + "u").encode())
+    deleted = isolated_writes.mark_isolated(make_delete_marker(b"w"))
     assert not needed(Record().put(deleted, actor="n1", stamp=6000 << LOGICAL_BITS))
 
 
@@ -101,7 +103,7 @@ def test_version_id_is_kept_only_in_a_versioned_bucket() -> None:
     versioned = GONE.create(5001 << LOGICAL_BITS, 5001, VERSIONED)
     assert move(written(6000), versioned, companion)[0] == companion
     assert move(written(6000), NEW, companion)[0] == b"k"
-    deleted = isolated_writes.mark(make_delete_marker(b"w"))
+    deleted = isolated_writes.mark_isolated(make_delete_marker(b"w"))
     record = Record().put(deleted, actor="n1", stamp=6000 << LOGICAL_BITS)
     assert len(move(record, versioned, companion)[1].versions) == 1
     assert move(record, NEW, companion)[1].versions == ()
@@ -109,5 +111,5 @@ def test_version_id_is_kept_only_in_a_versioned_bucket() -> None:
 
 def test_unfinished_uploads_end_with_the_old_bucket() -> None:
     upload = "0" * 12 + "u"
-    for key in (marker("k", upload), parts_prefix("k", upload) + "1"):
+    for key in (marker_key("k", upload), parts_prefix("k", upload) + "1"):
         assert move(written(6000), NEW, key.encode())[1].versions == ()

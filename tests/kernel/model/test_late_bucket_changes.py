@@ -81,7 +81,7 @@ class Story:
         if kind == "create":
             told = self.rng.sample(awake, self.rng.choice((1, MOST, MOST, MOST)))
             for i in told if self.flaw != "no intent" else ():
-                self.known[i] = self.known[i].merge(known.intend(self.now))
+                self.known[i] = self.known[i].merge(known.with_intent(self.now))
             if len(told) < MOST or self.merged(told).generation > known.generation:
                 return  # The node has failed, or another request was faster.
             request.state = known.create(self.now, self.now, wanted)
@@ -182,7 +182,7 @@ def test_a_late_rival_creation_undoes_no_change(is_intended: bool) -> None:
     """Two creations failed half-way. The first was found and changed, and then the second comes."""
     first = Bucket("b").create(1, 1, BucketProperties(n=1))
     rival = Bucket("b").create(5, 5, BucketProperties(n=2))
-    found = first.merge(Bucket("b").intend(5)) if is_intended else first
+    found = first.merge(Bucket("b").with_intent(5)) if is_intended else first
     changed = found.change(9, BucketProperties(n=3))
     tagged = found.change(found.stamp, found.properties.with_documents(9, {"tags": "a"}))
     last = changed.merge(tagged).merge(rival).properties

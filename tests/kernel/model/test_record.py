@@ -318,7 +318,9 @@ def test_own_records_that_cover_each_other_keep_the_latest_version(writes: tuple
     """With siblings, the same records mean that a client has deleted each version."""
     context = {"a": 1, "b": 1}
     old, new = (
-        Record(context, (make_draft(write=keyed(write), size=0, etag="").named(actor, 1, stamp),))
+        Record(
+            context, (make_draft(write=keyed(write), size=0, etag="").with_dot(actor, 1, stamp),)
+        )
         for write, actor, stamp in zip(writes, "ab", (1, 2), strict=True)
     )
     for one, other in ((old, new), (new, old)):

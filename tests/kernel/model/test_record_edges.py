@@ -47,7 +47,7 @@ def test_the_newest_document_wins_in_either_order():
 def test_drafts_have_no_dot_until_they_are_named():
     draft = make_draft(write=ONE, size=1, etag="old")
     assert draft == Version("", 0, 0, ONE, 1, "old")
-    assert draft.named("a", 1, 10) == OLD
+    assert draft.with_dot("a", 1, 10) == OLD
     assert OLD.place == OLD.order[0] == (10, "old", 0)
     assert (OLD.is_readable, UNREADABLE.versions[0].is_readable) == (True, False)
     changed = replace(OLD, notes=(TAG,)).change(TWO, (LOCK,))
@@ -72,9 +72,9 @@ def test_a_removal_deletes_all_content_unless_it_has_missed_a_lock():
     assert removal == Version(
         "", 0, 10, b"w", 0, "old", deleted=True, notes=notes, follows=(1, "", 2)
     )
-    removed = record_of(removal.named("b", 1, 30))
+    removed = record_of(removal.with_dot("b", 1, 30))
     later = replace(locked, actor="c", write=b"w", body=b"x", coded=True, stripped=True)
-    assert removed.merge(record_of(later), latest=True).versions == (removal.named("c", 1, 30),)
+    assert removed.merge(record_of(later), latest=True).versions == (removal.with_dot("c", 1, 30),)
     relocked = replace(locked, notes=(replace(LOCK, stamp=5),))
     stripped = removed.merge(record_of(relocked), latest=True).strip()
     merged = stripped.merge(record_of(relocked), latest=True)
@@ -92,14 +92,14 @@ def test_only_tombstones_and_long_contexts_with_unused_entries_are_purgeable():
     long = replace(full, versions=full.versions[:1])
     short = replace(long, context=record_of(*versions[:-1]).context)
     assert [each.is_purgeable() for each in (long, short, full)] == [True, False, False]
-    assert long.trimmed() == replace(long, context={"n0": 1})
+    assert long.with_trimmed_context() == replace(long, context={"n0": 1})
     assert not long.is_tombstone()
 
 
 def test_settling_only_adds_its_flag():
     delete = replace(OLD, deleted=True, notes=(TAG,))
     settled = replace(delete, notes=join_documents([TAG, Document(SETTLED, 0, "true")]))
-    assert replace(BOTH, versions=(delete,)).settled() == replace(BOTH, versions=(settled,))
+    assert replace(BOTH, versions=(delete,)).as_settled() == replace(BOTH, versions=(settled,))
 
 
 def test_the_timestamps_that_retries_depend_on():

@@ -71,7 +71,7 @@ def test_a_dot_is_closed_when_its_version_arrives() -> None:
     book = Reservations()
     dot = take(book, b"1", seen={})
     held = publish(EMPTY, b"1", dot, {})
-    book.close_known(PLACE, held)
+    book.release_arrived(PLACE, held)
     assert (len(book), book.claims(PLACE, b"")) == (0, {})
     assert take(book, b"2", held, held.context) == (f"{ACTOR_EPOCH}~2", 2)
 
@@ -79,7 +79,7 @@ def test_a_dot_is_closed_when_its_version_arrives() -> None:
 def test_a_dot_is_closed_when_its_write_arrives_with_another_dot() -> None:
     book = Reservations()
     take(book, b"1", seen={})
-    book.close_known(PLACE, publish(EMPTY, b"1", ("n2~1~1~2", 4), {}))
+    book.release_arrived(PLACE, publish(EMPTY, b"1", ("n2~1~1~2", 4), {}))
     assert len(book) == 0
 
 
@@ -105,7 +105,7 @@ def test_a_new_actor_epoch_forgets_the_dots_of_the_last_one() -> None:
     book = Reservations()
     take(book, b"1")
     book.reserve(PLACE, b"2", EMPTY, None, actor_epoch="n1~1~2")
-    book.forget(but="n1~1~2")
+    book.drop_past_epochs(current_epoch="n1~1~2")
     assert book.claims(PLACE, b"") == {"n1~1~2~2": 1}
 
 
@@ -139,7 +139,7 @@ def test_a_write_replaces_only_versions_that_it_has_seen(steps: list[tuple[str, 
         elif waiting:
             write, dot, seen, rest = waiting.pop(at % len(waiting))
             held = publish(held, write, dot, seen, rest)
-            book.close_known(PLACE, held)
+            book.release_arrived(PLACE, held)
             replaced = join_contexts(replaced, seen)
             published[write] = dot
             there = {version.write for version in held.versions}
@@ -166,7 +166,7 @@ def test_the_dot_of_a_retried_write_stays_open_until_its_own_version_arrives() -
     book = Reservations()
     take(book, retried(1), seen={})
     held = publish(EMPTY, retried(1), ("n2~1~1~2", 4), {})
-    book.close_known(PLACE, held)
+    book.release_arrived(PLACE, held)
     assert take(book, b"other", held, held.context) == (f"{ACTOR_EPOCH}~3", 1)
 
 
@@ -193,7 +193,7 @@ def test_no_attempt_of_a_write_deletes_another_one(steps: list[Step]) -> None:
         elif step == "late" and waiting:
             write, record = waiting.pop(at % len(waiting))
             held = held.merge(record)
-            book.close_known(PLACE, held)
+            book.release_arrived(PLACE, held)
             published.add(write)
         elif step != "late" and len(waiting) < SLOTS_MAX - 1:
             write = retried(number)

@@ -11,12 +11,18 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
-from dynamo.errors import Overloaded, PeerBroke, PeerUnreachable, StorageFull
+from dynamo.errors import Overloaded, PeerProtocolError, PeerUnreachable, StorageFull
 from dynamo.kernel.assembly.background import BackgroundTasks
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.peers import batch_queue as lane_module
-from dynamo.kernel.peers.batch_queue import GATHER_OPS, LATE_MAX, LATE_S, PIPELINED_MAX, BatchQueue
+from dynamo.kernel.peers.batch_queue import (
+    GATHER_OPS,
+    OVERTAKE_AFTER_S,
+    OVERTAKING_MAX,
+    PIPELINED_MAX,
+    BatchQueue,
+)
 from dynamo.kernel.quorum.round_trip import RoundTripTime
 from dynamo.kernel.wire import error_codec
 from dynamo.kernel.wire.batches import encode_batch
@@ -27,7 +33,7 @@ from dynamo.kernel.wire.peer_messages import BucketRead, BucketsReply, ErrorRepl
 class Peer:
     """A peer that answers only when the test says so.
 
-    `batches` holds the requests sent, `broken_off` those that the queue cancelled, and `heard` the
+    `batches` holds the requests sent, `evicted_count` those that the queue cancelled, and `heard` the
     result of each operation by name.
     """
 
@@ -125,16 +131,16 @@ def test_operations_do_not_wait_for_a_batch_that_a_slow_disk_delays() -> None:
         peer.ask(name)
         peer.turn()
     assert peer.sizes() == [1]
-    peer.clock.advance(2 * LATE_S)
+    peer.clock.advance(2 * OVERTAKE_AFTER_S)
     peer.ask("d")
     peer.turn()
     peer.answer(1)
     assert set(peer.heard) == set("bcd")
-    for number in range(2 * LATE_MAX):
-        peer.clock.advance(2 * LATE_S)
+    for number in range(2 * OVERTAKING_MAX):
+        peer.clock.advance(2 * OVERTAKE_AFTER_S)
         peer.ask(str(number))
         peer.turn()
-    assert peer.sizes() == [1, 3, *[1] * (LATE_MAX - 1)]
+    assert peer.sizes() == [1, 3, *[1] * (OVERTAKING_MAX - 1)]
 
 
 @pytest.mark.parametrize(("round_trip_s", "batches"), [(0.001, 1), (0.1, PIPELINED_MAX)])
@@ -148,7 +154,9 @@ def test_batches_are_pipelined_only_to_a_distant_peer(round_trip_s: float, batch
 
 
 def test_pipelining_has_a_limit_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lane_module, "PIPELINED_BYTES_MAX", 2 * lane_module.weight(BucketRead("")))
+    monkeypatch.setattr(
+        lane_module, "PIPELINED_BYTES_MAX", 2 * lane_module.estimate_size(BucketRead(""))
+    )
     peer = Peer()
     peer.round_trip.add_sample(0, 0.1)
     for name in "abcd":
@@ -236,7 +244,7 @@ def test_operations_that_the_response_had_no_space_for_are_sent_again() -> None:
         peer.ask(name)
     peer.turn()
     ops = peer.batches[0][0]
-    peer.answer(0, [reply(ops[0]), error_codec.AGAIN, reply(ops[2])])
+    peer.answer(0, [reply(ops[0]), error_codec.RETRY_REPLY, reply(ops[2])])
     peer.turn()
     assert set(peer.heard) == {"a", "c"}
     peer.answer(1)
@@ -247,8 +255,8 @@ def test_a_peer_that_answers_no_operation_of_a_batch_is_not_asked_again() -> Non
     peer = Peer()
     peer.ask("a")
     peer.turn()
-    peer.answer(0, [error_codec.AGAIN])
-    assert isinstance(peer.heard["a"], PeerBroke)
+    peer.answer(0, [error_codec.RETRY_REPLY])
+    assert isinstance(peer.heard["a"], PeerProtocolError)
     for name in "bc":
         peer.ask(name)
         peer.turn()
@@ -259,7 +267,10 @@ def test_a_queue_overflows_when_more_waits_than_one_request_carries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Operations and bytes both count. Operations in flight do not."""
-    for limit, number in (("OPS_MAX", 3), ("BYTES_MAX", 3 * lane_module.weight(BucketRead("x")))):
+    for limit, number in (
+        ("OPS_MAX", 3),
+        ("BYTES_MAX", 3 * lane_module.estimate_size(BucketRead("x"))),
+    ):
         with monkeypatch.context() as patch:
             patch.setattr(lane_module, limit, number)
             peer = Peer()
@@ -318,7 +329,9 @@ def test_a_full_queue_rejects_immediately(monkeypatch: pytest.MonkeyPatch) -> No
 
 def test_a_queue_is_also_limited_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     """This bounds the memory that a hanging peer can take."""
-    monkeypatch.setattr(lane_module, "QUEUE_BYTES_MAX", 2 * lane_module.weight(BucketRead("x")))
+    monkeypatch.setattr(
+        lane_module, "QUEUE_BYTES_MAX", 2 * lane_module.estimate_size(BucketRead("x"))
+    )
     peer = Peer()
     peer.ask("first")
     peer.turn()
@@ -367,8 +380,8 @@ def test_a_wrong_number_of_replies_fails_the_whole_batch(replies: list[PeerReply
     peer.turn()
     peer.ask("c")
     peer.answer(0, replies)
-    assert isinstance(peer.heard["a"], PeerBroke)
-    assert isinstance(peer.heard["b"], PeerBroke)
+    assert isinstance(peer.heard["a"], PeerProtocolError)
+    assert isinstance(peer.heard["b"], PeerProtocolError)
     peer.turn()
     peer.answer(1)
     assert peer.heard["c"] == BucketsReply((Bucket("c"),))
@@ -434,11 +447,11 @@ def test_an_unknown_error_code_counts_as_a_fault_of_the_peer() -> None:
     peer.ask("a")
     peer.turn()
     peer.answer(0, [ErrorReply("odd", "what?")])
-    assert isinstance(peer.heard["a"], PeerBroke)
+    assert isinstance(peer.heard["a"], PeerProtocolError)
 
 
 def crowded(committer: Any, view: Any, filled: set[BatchQueue]) -> bool:
-    cluster = SimpleNamespace(view=view, client=SimpleNamespace(filled=filled))
+    cluster = SimpleNamespace(view=view, client=SimpleNamespace(nonempty_queues=filled))
     tasks: Any = SimpleNamespace(_cluster=cluster, _storage=SimpleNamespace(committer=committer))
     return BackgroundTasks.is_crowded(tasks)
 
@@ -503,6 +516,6 @@ def test_a_reply_of_the_wrong_type_fails_only_its_request() -> None:
     peer.ask("b")
     peer.turn()
     peer.answer(0, [MergeReply({}), BucketsReply(())])
-    assert isinstance(peer.heard["a"], PeerBroke)
+    assert isinstance(peer.heard["a"], PeerProtocolError)
     assert "answered BucketRead with MergeReply" in str(peer.heard["a"])
     assert peer.heard["b"] == BucketsReply(())

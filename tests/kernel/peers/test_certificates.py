@@ -32,10 +32,10 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
 from dynamo.config import build
-from dynamo.config.client_certificates import client_authorities, issue
+from dynamo.config.client_certificates import client_authorities, issue_server_certificate
 from dynamo.http.certificates import RELOAD_CHECK_S, RENEW_S, BadCertificate, FileCertificate
 from dynamo.http.connections import Connections
-from dynamo.http.optional_tls import FIRST_BYTE_TIMEOUT_S, ONLY_TLS, OptionalTls
+from dynamo.http.optional_tls import FIRST_BYTE_TIMEOUT_S, TLS_REQUIRED_RESPONSE, OptionalTlsFactory
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.peers.member_tls import (
     MemberTls,
@@ -43,7 +43,7 @@ from dynamo.kernel.peers.member_tls import (
     dial_member,
     member_certificate,
 )
-from dynamo.kernel.wire.member_certificates import authority, certified_name
+from dynamo.kernel.wire.member_certificates import certified_name, make_ca_certificate
 from dynamo.node.client_ports import client_certificate
 from tests.support.logs import hearing
 
@@ -120,12 +120,12 @@ def test_a_node_renews_its_own_certificate() -> None:
 
 
 def test_a_name_that_is_no_host_name_does_no_harm() -> None:
-    issue(SECRET, "demo", ["Büro 2", "bücher.example", "x" * 100], NOW)
+    issue_server_certificate(SECRET, "demo", ["Büro 2", "bücher.example", "x" * 100], NOW)
 
 
 def store(folder: Path, secret: str) -> None:
     """Write a certificate and its key, signed under `secret`, to the operator's files."""
-    made = issue(secret, "demo", ["localhost"], NOW)
+    made = issue_server_certificate(secret, "demo", ["localhost"], NOW)
     (folder / "cert.pem").write_bytes(made.certificate)
     (folder / "key.pem").write_bytes(made.key)
     os.utime(folder / "cert.pem", (len(secret), len(secret)))
@@ -137,7 +137,9 @@ def test_new_files_are_used_without_a_restart_and_broken_ones_are_not(tmp_path: 
     made = certificate(clock, tls=tls)
     old, newer = (client_authorities([secret], "demo") for secret in ("old", "newer"))
     talk(made.getContext(), old, "localhost")
-    (tmp_path / "key.pem").write_bytes(issue("x", "demo", ["localhost"], NOW).key)
+    (tmp_path / "key.pem").write_bytes(
+        issue_server_certificate("x", "demo", ["localhost"], NOW).key
+    )
     clock.advance(RELOAD_CHECK_S)
     events: list[Any] = []
     with hearing(events.append):
@@ -177,7 +179,7 @@ def test_a_new_file_with_the_time_of_the_old_one_is_noticed(tmp_path: Path) -> N
     store(tmp_path, "old")
     clock, tls = Clock(), {"cert": str(tmp_path / "cert.pem"), "key": str(tmp_path / "key.pem")}
     made, times = certificate(clock, tls=tls), (tmp_path / "cert.pem").stat()
-    later = issue("old", "demo", ["localhost"], NOW + 86400)
+    later = issue_server_certificate("old", "demo", ["localhost"], NOW + 86400)
     for name, data in (("cert.pem", later.certificate), ("key.pem", later.key)):
         before = (tmp_path / name).stat()
         (tmp_path / name).write_bytes(data)
@@ -227,7 +229,9 @@ def test_a_rejection_names_the_setting_the_file_and_the_cause(
 ) -> None:
     store(tmp_path, SECRET)
     tls = {"cert": str(tmp_path / "cert.pem"), "key": str(tmp_path / "key.pem")}
-    Path(tls[changed]).write_bytes(change(issue(SECRET, "demo", ["localhost"], NOW)))
+    Path(tls[changed]).write_bytes(
+        change(issue_server_certificate(SECRET, "demo", ["localhost"], NOW))
+    )
     with pytest.raises(BadCertificate, match=re.escape(f"tls.{changed}: {tls[changed]} {why}")):
         certificate(Clock(), tls=tls)
 
@@ -236,7 +240,10 @@ def test_a_rejection_names_the_setting_the_file_and_the_cause(
 def test_one_file_from_windows_may_have_the_key_and_the_chain_in_any_order(
     tmp_path: Path, encoding: str
 ) -> None:
-    made, ca = issue(SECRET, "demo", ["localhost"], NOW), client_authorities([SECRET], "demo")
+    made, ca = (
+        issue_server_certificate(SECRET, "demo", ["localhost"], NOW),
+        client_authorities([SECRET], "demo"),
+    )
     file = tmp_path / "all.pem"
     file.write_text((ca + made.key + made.certificate).decode(), encoding, newline="\r\n")
     shown = certificate(Clock(), tls={"cert": str(file), "key": str(file)})
@@ -353,7 +360,7 @@ def operated(
         tls |= {"cert": str(folder / "cert.pem"), "key": str(folder / "key.pem")}
     else:
         with (folder / "ca.pem").open("ab") as both:
-            both.write(authority(SECRET, "demo"))
+            both.write(make_ca_certificate(SECRET, "demo"))
     cluster = {"secret": SECRET, "tls": tls}
     config = build({"node": {"name": member}, "listen": LISTEN, "cluster": cluster})
     seconds = (clock or Clock()).seconds
@@ -383,7 +390,7 @@ def test_a_running_cluster_gets_certificates_of_its_operator_one_node_at_a_time(
     clock = Clock()
     done = operated(tmp_path, "n3", clock, name="n3")
     trusted = tmp_path / "n3" / "ca.pem"
-    trusted.write_bytes(trusted.read_bytes() + authority(SECRET, "demo"))
+    trusted.write_bytes(trusted.read_bytes() + make_ca_certificate(SECRET, "demo"))
     clock.advance(RELOAD_CHECK_S)
     for one, other, name in (
         (derived, between, "n2"),
@@ -405,7 +412,7 @@ def test_members_hear_of_new_authorities_but_not_of_a_renewed_certificate(tmp_pa
     clock.advance(RELOAD_CHECK_S)
     made.getContext()
     assert not heard.called
-    trusted.write_bytes(present + authority(SECRET, "demo"))
+    trusted.write_bytes(present + make_ca_certificate(SECRET, "demo"))
     clock.advance(RELOAD_CHECK_S)
     made.getContext()
     assert heard.called
@@ -446,16 +453,18 @@ class Echo(Protocol):
         self.transport.write(data)
 
 
-def connect(listener: OptionalTls) -> tuple[Any, StringTransport]:
+def connect(listener: OptionalTlsFactory) -> tuple[Any, StringTransport]:
     wire = StringTransport()
     wire.protocol = listener.buildProtocol(None)  # type: ignore[attr-defined]
     wire.protocol.makeConnection(wire)  # type: ignore[attr-defined]
     return wire, wire
 
 
-def listen(clock: Clock, accepts_plaintext: bool = True, limit: int = 10) -> OptionalTls:
+def listen(clock: Clock, accepts_plaintext: bool = True, limit: int = 10) -> OptionalTlsFactory:
     echo, tls = Factory.forProtocol(Echo), member("n1", SECRET)
-    return OptionalTls(echo, tls, clock, lambda: accepts_plaintext, Connections(clock, limit))
+    return OptionalTlsFactory(
+        echo, tls, clock, lambda: accepts_plaintext, Connections(clock, limit)
+    )
 
 
 @pytest.mark.parametrize("accepts_plaintext", [True, False])
@@ -463,7 +472,7 @@ def test_first_byte_distinguishes_plaintext_from_tls(accepts_plaintext: bool) ->
     listener = listen(Clock(), accepts_plaintext)
     plain, _ = connect(listener)
     plain.protocol.dataReceived(b"GET / HTTP/1.1\r\n")
-    assert plain.value() == (b"GET / HTTP/1.1\r\n" if accepts_plaintext else ONLY_TLS)
+    assert plain.value() == (b"GET / HTTP/1.1\r\n" if accepts_plaintext else TLS_REQUIRED_RESPONSE)
     assert plain.disconnecting is not accepts_plaintext
     secured, _ = connect(listener)
     secured.protocol.dataReceived(b"\x16\x03")

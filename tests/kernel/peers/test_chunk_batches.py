@@ -11,7 +11,7 @@ from twisted.internet.error import ConnectionLost
 from twisted.internet.task import Clock as PlainClock
 from twisted.web.http_headers import Headers
 
-from dynamo.errors import Corrupt, PeerBroke, PeerUnreachable, StorageFull
+from dynamo.errors import Corrupt, PeerProtocolError, PeerUnreachable, StorageFull
 from dynamo.http.site import site
 from dynamo.kernel.peers.chunk_queue import BATCH_BYTES
 from dynamo.kernel.peers.peer_agent import PeerResponse
@@ -80,7 +80,7 @@ class Peer:
 def test_each_chunk_of_a_request_has_its_own_outcome() -> None:
     peer = Peer()
     outcomes = peer.send((b"a", 1), (b"full", 5), (b"b", MIB), (b"wrong", 9), (b"c", 200_000))
-    assert outcomes == [None, StorageFull, None, PeerBroke, None]
+    assert outcomes == [None, StorageFull, None, PeerProtocolError, None]
     assert peer.written == [(b"a", 1, b"ua"), (b"b", MIB, b"ub"), (b"c", 200_000, b"uc")]
     assert (peer.paths, peer.budget.used) == (["/peer/chunks"], 0)
 
@@ -127,7 +127,7 @@ def test_an_older_member_gets_each_chunk_by_itself() -> None:
 
 def test_with_a_secret_and_without_tls_each_chunk_is_signed() -> None:
     peer = Peer(("secret",))
-    assert peer.send((b"a", 1), (b"b", 1)) == [PeerBroke] * 2
+    assert peer.send((b"a", 1), (b"b", 1)) == [PeerProtocolError] * 2
     assert peer.written == []
     assert peer.send((b"a", 1), (b"b", 1), secrets=("secret",)) == [None] * 2
 

@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.defer import fail
 from twisted.internet.task import Clock
 
-from dynamo.errors import Corrupt, MissingChunks, NotReady, PeerBroke, StorageFault
+from dynamo.errors import Corrupt, MissingChunks, NotReady, PeerProtocolError, StorageFault
 from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from dynamo.kernel.wire.request_signing import Signer
 from tests.kernel.peers.test_chunk_batches import Peer
@@ -19,7 +19,7 @@ from tests.support.messages import Loner, dial
         (MissingChunks((b"a",)), REDUNDANCY_REPORTS, MissingChunks),
         (Corrupt("wrong"), REDUNDANCY_REPORTS, Corrupt),
         (StorageFault("Permission denied"), REDUNDANCY_REPORTS, StorageFault),
-        (NotReady("The disk hangs."), REDUNDANCY_REPORTS, PeerBroke),
+        (NotReady("The disk hangs."), REDUNDANCY_REPORTS, PeerProtocolError),
         (MissingChunks((b"a",)), REDUNDANCY_REPORTS - 1, MissingChunks),
         (Corrupt("Perhaps an I/O error"), REDUNDANCY_REPORTS - 1, StorageFault),
     ],

@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from dynamo.http.channel import COLLECT_MAX
+from dynamo.http.channel import BUFFERED_BODY_MAX
 from dynamo.http.site import site
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.batches import encode_batch
@@ -18,7 +18,7 @@ from tests.support.messages import peer_api
 from tests.support.rest import Calls, RestCluster
 
 K = "/v1/buckets/b/objects/k"
-LARGE = b"x" * (COLLECT_MAX + 1)
+LARGE = b"x" * (BUFFERED_BODY_MAX + 1)
 BUCKET, NAME = ("bucket", b"b", None), ("name", b"k", None)
 
 
@@ -57,7 +57,7 @@ def posted(path: str, *fields: tuple[str, bytes, str | None]) -> bytes:
         request_bytes("HEAD", K),
         request_bytes("GET", K + "?version=n1.1"),
         request_bytes("GET", "/v1/buckets/b/objects/none"),
-        request_bytes("PUT", K, b"x" * COLLECT_MAX),
+        request_bytes("PUT", K, b"x" * BUFFERED_BODY_MAX),
         request_bytes("DELETE", K),
         request_bytes("GET", "/file/b/k"),
         posted("/read/file/", BUCKET, NAME),

@@ -163,7 +163,7 @@ def test_after_a_new_start_requests_get_new_connections(peers: Peers) -> None:
     for _ in range(2):
         peers.ask()
     peers.wires[0].protocol.dataReceived(ANSWER)
-    peers.agent.start_over()
+    peers.agent.reset()
     peers.ask()
     peers.wires[1].protocol.dataReceived(ANSWER)
     assert [wire.disconnecting for wire in peers.wires] == [True, True, False]

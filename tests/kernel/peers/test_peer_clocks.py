@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from twisted.web.client import ResponseDone
 from twisted.web.http_headers import Headers
 
-from dynamo.errors import PeerBroke
+from dynamo.errors import PeerProtocolError
 from dynamo.kernel.membership.cluster_clock import find_correction
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.wire.request_signing import FRESH_S, HEADER, TIME, Signer
@@ -86,7 +86,7 @@ def test_a_request_signed_with_another_secret_fails(tells_time: bool) -> None:
     peer = SignedPeer(Signer(["other"]), NOW, tells_time)
     failures: list[Failure] = []
     replica(peer).read_chunk(b"d").addErrback(failures.append)
-    assert failures[0].check(PeerBroke)
+    assert failures[0].check(PeerProtocolError)
     assert peer.refused == 1 + tells_time
 
 

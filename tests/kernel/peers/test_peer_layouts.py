@@ -29,7 +29,7 @@ from tests.support.http import Client, request_bytes
 from tests.support.messages import Loner, peer_api
 
 BUCKET_ID = b"bucket-1"
-LAYOUT = NONE.found_cluster([RingMember("n1"), RingMember("n2")], 3)
+LAYOUT = NONE.bootstrap([RingMember("n1"), RingMember("n2")], 3)
 
 BY_RING = [
     peer_messages.Read(BUCKET_ID, b"k", True),
@@ -70,7 +70,7 @@ def sent(
     client.send(request_bytes("POST", "/peer/ops", encode_batch(ops, origin)))
     (answer,) = client.responses()
     assert answer.status == 200
-    return local.asked, PEER_MESSAGES.replies.open(answer.body)[1]
+    return local.asked, PEER_MESSAGES.replies.decode(answer.body)[1]
 
 
 @pytest.mark.parametrize("op", BY_RING, ids=lambda op: type(op).__name__)
@@ -209,13 +209,13 @@ def test_a_layout_and_its_consequences_are_stored_in_one_commit(refill: bool, ou
     answer that the data does not exist."""
     disk = Disk()
     layout_store = disk.open()
-    assert now(layout_store.adopt(LAYOUT, refill=refill, out=out))
+    assert now(layout_store.adopt(LAYOUT, needs_refill=refill, has_left=out))
     assert disk.commits == 1
-    assert (layout_store.node_state.refilling, layout_store.out) == (refill, out)
+    assert (layout_store.node_state.is_refilling, layout_store.has_left) == (refill, out)
     again = disk.open()
-    assert (again.layout, again.node_state.refilling, again.out) == (LAYOUT, refill, out)
+    assert (again.layout, again.node_state.is_refilling, again.has_left) == (LAYOUT, refill, out)
     now(again.adopt(Layout(2, 3, LAYOUT.members)))
-    assert (again.node_state.refilling, again.out) == (refill, out), (
+    assert (again.node_state.is_refilling, again.has_left) == (refill, out), (
         "a later layout does not undo this"
     )
 
@@ -225,9 +225,9 @@ def test_a_layout_that_could_not_be_stored_has_no_effect() -> None:
     layout_store = disk.open()
     disk.fault = OSError("no space left")
     failed: list[Any] = []
-    layout_store.adopt(LAYOUT, refill=True, out=True).addErrback(failed.append)
+    layout_store.adopt(LAYOUT, needs_refill=True, has_left=True).addErrback(failed.append)
     assert len(failed) == 1
-    assert (layout_store.layout, layout_store.node_state.refilling, layout_store.out) == (
+    assert (layout_store.layout, layout_store.node_state.is_refilling, layout_store.has_left) == (
         NONE,
         False,
         False,
@@ -241,6 +241,6 @@ def test_a_layout_that_could_not_be_stored_has_no_effect() -> None:
 def test_an_older_layout_does_not_start_a_recovery() -> None:
     layout_store = Disk().open()
     now(layout_store.adopt(Layout(5, 3, LAYOUT.members)))
-    assert not now(layout_store.adopt(LAYOUT, refill=True, out=True))
-    assert (layout_store.node_state.refilling, layout_store.out) == (False, False)
+    assert not now(layout_store.adopt(LAYOUT, needs_refill=True, has_left=True))
+    assert (layout_store.node_state.is_refilling, layout_store.has_left) == (False, False)
     assert layout_store.engine.view().get("meta", REFILL) is None

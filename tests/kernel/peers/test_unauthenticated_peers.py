@@ -45,7 +45,7 @@ def client(local: Any) -> Client:
 def head(signer: Signer, *, length: int = len(CHUNK), said: int | None = None) -> bytes:
     """Return the head of a PUT of a chunk, with both signatures. `said` is the length that is
     signed."""
-    announced = signer.announce(NOW, b"PUT", PATH, length if said is None else said)
+    announced = signer.sign_length(NOW, b"PUT", PATH, length if said is None else said)
     return b"PUT %s HTTP/1.1\r\nHost: n1\r\nContent-Length: %d\r\n%s: %s\r\n%s: %s\r\n\r\n" % (
         PATH,
         length,
@@ -118,6 +118,6 @@ def test_a_copied_signature_does_not_admit_other_bytes(client: Client, local: Lo
 
 def test_requests_that_fit_into_the_buffer_need_no_signed_length() -> None:
     """A second signature would cost each of them time, and the buffer of a connection is small."""
-    from dynamo.http.channel import COLLECT_MAX
+    from dynamo.http.channel import BUFFERED_BODY_MAX
 
-    assert ANNOUNCED_FROM == COLLECT_MAX
+    assert ANNOUNCED_FROM == BUFFERED_BODY_MAX

@@ -94,11 +94,11 @@ def test_a_read_is_decided_as_soon_as_its_outcome_is_certain(
         if kind != "unasked":
             tally.add_request(name)
         if kind == "answer":
-            tally.add_answer(name, EMPTY, awaited)
+            tally.add_response(name, EMPTY, awaited)
         elif kind == "fail":
             tally.add_fault(name, "no")
     done = {n: awaited for n, (kind, awaited) in asked.items() if kind == "answer"}
-    assert set(tally.counted()) == {n for n, awaited in done.items() if awaited <= set(done)}
+    assert set(tally.counted_nodes()) == {n for n, awaited in done.items() if awaited <= set(done)}
     if count(done) >= needed:
         assert tally.verdict == "won"
     elif any(count(future) >= needed for future in futures(asked, spare)):
@@ -111,10 +111,10 @@ def test_answers_that_do_not_count_are_merged_too() -> None:
     """A node that still waits for hints may have a version that no other node has."""
     known = EMPTY.put(make_draft(write=b"1", size=0, etag=""), actor="a", stamp=1)
     tally = ReadTally(1)
-    tally.add_answer("a", known, ["z"])
-    tally.add_answer("b", EMPTY)
-    assert tally.counted() == ("b",)
-    assert tally.merged(False) == known
+    tally.add_response("a", known, ["z"])
+    tally.add_response("b", EMPTY)
+    assert tally.counted_nodes() == ("b",)
+    assert tally.merge_records(False) == known
     assert tally.fault_summary() == "a: may miss writes held by z"
 
 
@@ -125,9 +125,9 @@ def test_a_read_of_an_lww_bucket_shows_one_version() -> None:
         draft = make_draft(write=b"%d" % number, size=0, etag="")
         record = record.merge(EMPTY.put(draft, actor=f"n{number}", stamp=number, context={}))
     tally = ReadTally(1)
-    tally.add_answer("a", record)
-    assert [v.actor for v in tally.merged(True).siblings()] == ["n2"]
-    assert len(tally.merged(False).siblings()) == 3
+    tally.add_response("a", record)
+    assert [v.actor for v in tally.merge_records(True).siblings()] == ["n2"]
+    assert len(tally.merge_records(False).siblings()) == 3
 
 
 def test_the_summary_names_failed_and_unresponsive_nodes() -> None:
@@ -151,37 +151,37 @@ def test_a_node_outside_the_preference_list_does_not_count_towards_r() -> None:
     tally = ReadTally(2, spare=0, hint_holders={"z"})
     for name in ("a", "z"):
         tally.add_request(name)
-    tally.add_answer("a", EMPTY, ["z"])
+    tally.add_response("a", EMPTY, ["z"])
     assert verdict_of(tally) == "lost"
     tally.needed = 1
     assert verdict_of(tally) == "pending"
-    tally.add_answer("z", EMPTY)
-    assert tally.counted() == ("a",)
+    tally.add_response("z", EMPTY)
+    assert tally.counted_nodes() == ("a",)
     assert verdict_of(tally) == "won"
 
 
 def test_fallbacks_count_only_after_all_targets_answered_or_timed_out() -> None:
     """Until then another target might know more than one owner and one fallback."""
-    tally = ReadTally(2, fallbacks=frozenset({"s1", "s2"}), unasked=1, spare=1)
+    tally = ReadTally(2, fallbacks=frozenset({"s1", "s2"}), unqueried=1, spare=1)
     for name in ("owner", "s1"):
         tally.add_request(name)
-        tally.add_answer(name, EMPTY)
+        tally.add_response(name, EMPTY)
     assert verdict_of(tally) == "pending"
     tally.add_request("s2")
-    tally.unasked = tally.spare = 0
+    tally.unqueried = tally.spare = 0
     assert verdict_of(tally) == "pending"
-    tally.patient = False
+    tally.awaits_owners = False
     assert verdict_of(tally) == "won"
-    tally.patient = True
-    tally.add_answer("s2", EMPTY)
+    tally.awaits_owners = True
+    tally.add_response("s2", EMPTY)
     assert verdict_of(tally) == "won"
 
 
 def test_a_read_does_not_wait_for_fallbacks_if_r_owners_answered() -> None:
-    tally = ReadTally(2, fallbacks=frozenset({"s"}), unasked=1, spare=1)
+    tally = ReadTally(2, fallbacks=frozenset({"s"}), unqueried=1, spare=1)
     for name in ("a", "b"):
         tally.add_request(name)
-        tally.add_answer(name, EMPTY)
+        tally.add_response(name, EMPTY)
     assert tally.verdict == "won"
 
 

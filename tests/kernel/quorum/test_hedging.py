@@ -92,9 +92,9 @@ def test_a_process_that_was_paused_reads_its_responses_before_it_hedges():
     request = HedgedRequest(lambda name: Deferred(), "ab", 1, timer)
     request.start(10)
     clock.advance(0.7)
-    assert request.open == {"a"}
+    assert request.pending == {"a"}
     clock.advance(10 * POSTPONEMENT_MIN_S)
-    assert request.open == {"a", "b"}
+    assert request.pending == {"a", "b"}
 
 
 def test_the_load_delays_hedges_before_there_are_samples():

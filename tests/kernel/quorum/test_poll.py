@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
 from dynamo.errors import NotReady
-from dynamo.kernel.quorum.poll import HedgedRequest, Poll
+from dynamo.kernel.quorum.poll import HedgedRequest, ScatterGather
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 
 PACE_S, LIMIT_S = 1.0, 100.0
@@ -31,7 +31,7 @@ def test_only_as_many_nodes_are_asked_as_must_answer():
     nodes.asked["a"].callback(2)
     assert nodes.done.called
     assert list(nodes.asked) == ["a", "b"]
-    assert list(nodes.inquiry.answers.items()) == [("b", 1), ("a", 2)]
+    assert list(nodes.inquiry.responses.items()) == [("b", 1), ("a", 2)]
 
 
 def test_slow_node_triggers_a_hedged_request_and_its_reply_still_counts():
@@ -50,7 +50,7 @@ def test_ending_a_wait_cancels_no_request():
     assert nodes.done.called
     assert nodes.inquiry.describe_failures() == "no answer from a"
     nodes.asked["a"].callback(1)
-    assert nodes.inquiry.answers == {"a": 1}
+    assert nodes.inquiry.responses == {"a": 1}
 
 
 def test_cancelled_wait_sends_no_more_requests_and_leaves_no_timer():
@@ -63,10 +63,10 @@ def test_cancelled_wait_sends_no_more_requests_and_leaves_no_timer():
 
 
 def test_a_poll_can_be_waited_for_again():
-    poll, late = Poll(Clock()), Deferred()
-    poll.ask("a", succeed(1))
-    poll.ask("b", late)
-    assert poll.wait(LIMIT_S, lambda: bool(poll.answers)).called
+    poll, late = ScatterGather(Clock()), Deferred()
+    poll.track("a", succeed(1))
+    poll.track("b", late)
+    assert poll.wait(LIMIT_S, lambda: bool(poll.responses)).called
     again = poll.wait(LIMIT_S)
     assert not again.called
     late.callback(2)

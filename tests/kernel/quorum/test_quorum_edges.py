@@ -37,7 +37,7 @@ def test_a_read_is_blocked_only_if_the_absent_member_would_complete_it(needed, i
     tally = ReadTally(needed, {"slow", "h1", "absent"}, spare=1, hint_holders={"h1", "h2"})
     tally.add_fault("failed", "is down")
     for name, awaited in {"a": ["h2"], "b": ["absent"], "c": ["failed"], "h2": []}.items():
-        tally.add_answer(name, EMPTY, awaited)
+        tally.add_response(name, EMPTY, awaited)
     assert tally.is_blocked_by({"absent"}) == is_blocked
 
 
@@ -45,12 +45,15 @@ def test_a_last_write_wins_read_returns_exactly_the_newest_version():
     both = record("old", "a", 1).merge(record("new", "b", 2))
     covering = {each.actor: Record(both.context, (each,)) for each in both.versions}
     for records in ({"a": both}, covering):
-        assert ReadTally(1, records=records).merged(latest=True).versions == both.versions[1:]
+        assert (
+            ReadTally(1, records=records).merge_records(keeps_latest=True).versions
+            == both.versions[1:]
+        )
 
 
 def test_a_barrier_waits_for_earlier_work_and_its_continuations_only():
     work = WorkInFlight()
-    with work.work() as since:
+    with work.track() as since:
         mark = work.advance_epoch()
         work.enter()
         assert work.is_quiet()
@@ -65,6 +68,6 @@ def test_a_new_purge_round_ends_the_watches_of_the_previous_one():
     watches = KeyWatches()
     watches.watch("n1", 1, [(b"id", b"old")])
     watches.watch("n1", 2, [(b"id", b"new")])
-    watches.key_touched(b"id", b"unwatched")
+    watches.record_write(b"id", b"unwatched")
     assert len(watches) == 1
     assert watches.is_untouched("n1", 2, (b"id", b"new"))

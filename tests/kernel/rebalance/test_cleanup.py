@@ -80,7 +80,7 @@ def test_a_record_that_all_owners_hold_is_dropped_without_being_sent() -> None:
     for i in range(KEYS):
         assert holders(cluster, f"k{i}") == set(owners(cluster, f"k{i}"))
     assert {type(op) for _, _, op in cluster.sent} == {peer_messages.TreeKeys, peer_messages.Read}
-    assert all(node.cleanup.waits_for == "" for node in cluster.nodes.values())
+    assert all(node.cleanup.wait_reason == "" for node in cluster.nodes.values())
     assert cluster.nodes["n1"].cleanup.progress()[1] == 0
     cluster.compare_all()
     assert clear(cluster) == dropped, "and nothing comes back"
@@ -166,14 +166,14 @@ def test_a_record_is_kept_while_one_of_its_owners_is_down() -> None:
     cluster.cut(away)
     clear(cluster, node.name)
     assert node.owned(key).has_history()
-    assert node.cleanup.waits_for == f"{away} must be up, to take over records stored here."
+    assert node.cleanup.wait_reason == f"{away} must be up, to take over records stored here."
     assert node.cleanup.progress()[1] is None
     cluster.heal(away)
     assert node.owned(key).has_history()
     node.cleanup.member_appeared("")
     clear(cluster, node.name)
     assert not node.owned(key).has_history()
-    assert node.cleanup.waits_for == ""
+    assert node.cleanup.wait_reason == ""
 
 
 @pytest.mark.parametrize("fault", ["refuses", "full", "forgets"])
@@ -200,7 +200,7 @@ def test_a_record_is_kept_if_an_owner_does_not_store_it(fault: str) -> None:
     assert node.owned("k").siblings()
     assert node.cleanup.dropped == 0
     why = "1 records could not be copied to all of their owners."
-    assert node.cleanup.waits_for == why
+    assert node.cleanup.wait_reason == why
     cluster.nodes[b].engine.bytes_max = None
     cluster.link(d, b).refuse = lambda op: None
     if fault == "forgets":
@@ -258,7 +258,7 @@ def test_a_ring_change_stops_the_cleanup() -> None:
     cluster.end()
     count(cluster)
     nodes = [cluster.nodes[name] for name in ("n1", "n2", "n3")]
-    before = {n.name: n.engine.number() for n in nodes}
+    before = {n.name: n.engine.commit_number() for n in nodes}
     for here in cluster.names:
         for there in cluster.names:
             cluster.link(here, there).delay = 0.1
@@ -267,7 +267,7 @@ def test_a_ring_change_stops_the_cleanup() -> None:
     cluster.change("n1", "n2", "n3")
     for step in steps:
         assert cluster.wait(step) is False
-    assert {n.name: n.engine.number() for n in nodes} == before, "nothing was dropped"
+    assert {n.name: n.engine.commit_number() for n in nodes} == before, "nothing was dropped"
     assert clear(cluster) == 0
 
 
@@ -362,7 +362,7 @@ def test_tombstones_reach_the_new_owners_before_they_are_removed() -> None:
     cluster.pass_time(1)
     cluster.change(*cluster.names)
     assert cluster.reap() == 60, "no tombstone is removed while the ring changes"
-    assert cluster.nodes["n1"].tombstone_collector.waits_for == "the ring is changing"
+    assert cluster.nodes["n1"].tombstone_collector.wait_reason == "the ring is changing"
     assert transfer(cluster) == cluster.names
     cluster.switch()
     assert cluster.reap() > 60
@@ -462,7 +462,7 @@ def test_a_batch_covers_as_many_tree_leaves_as_it_needs() -> None:
                 cluster.wait(cluster.nodes[name].records.merge(bucket_id, b"k%d" % i, made))
         count(cluster)
         node = cluster.nodes[stray]
-        node.cleanup._leaves = at_first
+        node.cleanup._leaves_per_step = at_first
         dropped = [0]
         while cluster.run(node.cleanup.step()):
             dropped.append(node.cleanup.dropped)

@@ -65,7 +65,7 @@ def test_all_records_and_chunks_come_back_in_batches() -> None:
     asked = {to for _, to, op in cluster.sent if isinstance(op, peer_messages.Pull)}
     assert asked == {"n2", "n3"}, "the work is shared"
     assert node.refilling.bytes > 2 * CHUNK_BYTES
-    assert not node.node_state.refilling
+    assert not node.node_state.is_refilling
     node = cluster.restart("n1")
     assert node.node_state.has_all_data
 
@@ -107,7 +107,7 @@ def test_a_node_that_does_not_know_its_actor_name_depends_on_all_members() -> No
     cluster = TestCluster(5)
     cluster.put("n1", "k")
     (node,) = wiped(cluster, "n1")
-    node.node_state.actor, node.node_state.refilling = "", False
+    node.node_state.actor, node.node_state.is_refilling = "", False
     bucket_id = node.buckets.get("b").bucket_id
     assert node.read_dependencies.members_awaited(bucket_id, b"k") == ("n2", "n3", "n4", "n5")
     assert node.read_dependencies.members_awaited_for_listing(bucket_id) == ("n2", "n3", "n4", "n5")
@@ -307,7 +307,7 @@ def test_a_recovery_starts_over_if_the_node_misses_more_before_its_end(during_a_
     else:
         assert not refill(cluster, node)
         assert awaited() == ["n3"]
-        cluster.wait(node.layout_store.adopt(Layout(1, 1), refill=True))
+        cluster.wait(node.layout_store.adopt(Layout(1, 1), needs_refill=True))
     assert awaited() == ["n2", "n3"]
     assert not refill(cluster, node)
     assert awaited() == ["n3"]

@@ -36,7 +36,7 @@ def test_records_of_hints_are_sent_to_the_future_owners() -> None:
     assert transfer(cluster, *up) == up
     for name in coming:
         assert cluster.nodes[name].owned(key).siblings(), name
-    assert cluster.nodes[d].transfer.hint_transfer.passed >= 1
+    assert cluster.nodes[d].transfer.hint_transfer.hints_sent >= 1
     assert cluster.hints()[d][a] == 1, "the hints stay"
 
 
@@ -52,7 +52,7 @@ def test_records_of_all_hints_are_sent_whatever_their_target() -> None:
     cluster.change(*cluster.names)
     view = cluster.nodes["n1"].view
     transfer(cluster, "n1", "n2")
-    passed = sum(cluster.nodes[name].transfer.hint_transfer.passed for name in ("n1", "n2"))
+    passed = sum(cluster.nodes[name].transfer.hint_transfer.hints_sent for name in ("n1", "n2"))
     assert passed == sum(count for kept in held.values() for count in kept.values())
     assert view.second_ring is not None
     for i in range(100):
@@ -72,11 +72,11 @@ def test_large_bodies_of_hints_are_sent_a_few_at_a_time() -> None:
     hint_transfer = cluster.nodes["n1"].transfer.hint_transfer
     for _ in range(50):
         cluster.run(cluster.nodes["n1"].transfer.step())
-        if hint_transfer.passed:
+        if hint_transfer.hints_sent:
             break
-    assert hint_transfer.passed == 2, "with the second it is more than eight MiB"
+    assert hint_transfer.hints_sent == 2, "with the second it is more than eight MiB"
     transfer(cluster, "n1")
-    assert hint_transfer.passed == 4
+    assert hint_transfer.hints_sent == 4
 
 
 def moves(cluster: TestCluster, key: str) -> bool:
@@ -115,7 +115,7 @@ def test_records_of_hints_that_could_not_be_sent_are_sent_again() -> None:
     count(cluster)
     cluster.nodes["n4"].engine.bytes_max = 0
     assert transfer(cluster, "n1") == []
-    why = cluster.nodes["n1"].transfer.why_waiting()
+    why = cluster.nodes["n1"].transfer.wait_reason()
     assert why.startswith("Hinted writes could not be sent to their future owners: ")
     cluster.nodes["n4"].engine.bytes_max = None
     assert transfer(cluster, "n1") == []
@@ -166,7 +166,7 @@ def test_a_leaving_node_waits_until_a_future_owner_can_take_over_its_hints() -> 
     cluster.change("n1", "n2", "n3")
     assert transfer(cluster, "n1", "n2", "n4") == ["n1", "n2"]
     assert "n3 must be up, to take over hints stored here" in (
-        cluster.nodes["n4"].transfer.why_waiting()
+        cluster.nodes["n4"].transfer.wait_reason()
     )
     cluster.heal("n3")
     cluster.believe("n3", "alive")
@@ -193,13 +193,13 @@ def test_a_leaving_node_does_not_count_on_an_owner_that_was_only_up_for_a_moment
     cluster.change("n1", "n2", "n3")
     count(cluster)
     leaver = cluster.nodes["n4"].transfer
-    while not leaver.hint_transfer.passed:
+    while not leaver.hint_transfer.hints_sent:
         cluster.run(leaver.step())
     cluster.heal("n3")
     cluster.run(leaver.step())
     cluster.cut("n3")
     assert transfer(cluster, "n4") == []
-    assert "n3 must be up, to take over hints stored here" in leaver.why_waiting()
+    assert "n3 must be up, to take over hints stored here" in leaver.wait_reason()
 
 
 def moved_and_missed() -> tuple[TestCluster, str, str]:

@@ -71,7 +71,7 @@ def test_unreadable_chunks_block_a_change_until_its_advice_is_followed(
     break_reads(cluster.nodes[old])
     for _ in range(10):
         assert retry(cluster) == []
-    why = cluster.nodes[new].transfer.why_waiting()
+    why = cluster.nodes[new].transfer.wait_reason()
     assert f"'b/k' cannot be copied: {old}: The disk cannot read it." in why
     if remedy == "fix":
         monkeypatch.undo()
@@ -140,7 +140,7 @@ def test_a_leaving_member_stays_until_an_owner_has_intact_chunks(break_reads, mo
     cluster.change("n2")
     for _ in range(3):
         assert retry(cluster) == ["n2"]
-    assert "'b/k' cannot be handed over" in cluster.nodes["n1"].transfer.why_waiting()
+    assert "'b/k' cannot be handed over" in cluster.nodes["n1"].transfer.wait_reason()
     monkeypatch.undo()
     assert retry(cluster) == cluster.names
     assert cluster.nodes["n2"].chunks.stored == cluster.nodes["n1"].chunks.stored

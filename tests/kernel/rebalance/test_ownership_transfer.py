@@ -12,7 +12,12 @@ from dynamo.errors import NotReady
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.rebalance import partition_pull, pull_pass
-from dynamo.kernel.rebalance.partition_pull import BLOCKED_RETRY_S, GRANT_S, NO_ROOM, RETRY_S
+from dynamo.kernel.rebalance.partition_pull import (
+    BLOCKED_RETRY_S,
+    DISK_FULL_MESSAGE,
+    GRANT_S,
+    RETRY_S,
+)
 from dynamo.kernel.replica.transfer import other_members
 from dynamo.kernel.wire import peer_messages
 from tests.kernel.repair.test_anti_entropy import write
@@ -145,7 +150,7 @@ def test_copying_waits_until_all_running_members_use_the_new_layout() -> None:
     cluster.sent.clear()
     assert transfer(cluster) == []
     assert cluster.sent == []
-    why = cluster.nodes["n4"].transfer.why_waiting()
+    why = cluster.nodes["n4"].transfer.wait_reason()
     assert why == "Waiting until n2 uses version 2 of the layout."
     cluster.told("n4", "n2", "suspect")
     assert transfer(cluster, "n4") == [], "n2 may still be up"
@@ -153,7 +158,7 @@ def test_copying_waits_until_all_running_members_use_the_new_layout() -> None:
     cluster.told("n4", "n2", "alive")
     cluster.nodes["n2"].view.layouts.stuck_at = None
     assert transfer(cluster) == cluster.names
-    assert cluster.nodes["n4"].transfer.why_waiting() == ""
+    assert cluster.nodes["n4"].transfer.wait_reason() == ""
     check(cluster)
 
 
@@ -204,7 +209,7 @@ def test_copying_waits_for_a_majority_of_the_owners_and_reports_it() -> None:
     cluster.change("n1", "n2", "n3", "n4")
     assert transfer(cluster, "n1", "n4") == ["n1"]
     node = cluster.nodes["n4"]
-    why = node.transfer.why_waiting()
+    why = node.transfer.wait_reason()
     assert "partitions wait for n2, n3, because too few of their owners are up. Start" in why
     progress = node.transfer.copy_progress(cluster.clock.seconds())
     assert progress is not None
@@ -248,7 +253,7 @@ def test_a_source_that_failed_is_asked_again_after_a_pause() -> None:
     cluster.link("n4", "n2").down = True
     cluster.change("n1", "n2", "n3", "n4")
     assert transfer(cluster) == ["n1", "n2", "n3"]
-    why = cluster.nodes["n4"].transfer.why_waiting()
+    why = cluster.nodes["n4"].transfer.wait_reason()
     assert why == "Not all data of n2 is copied yet. Retrying shortly."
     cluster.link("n4", "n2").down = False
     assert transfer(cluster) == ["n1", "n2", "n3"], "not at once"
@@ -298,7 +303,7 @@ def test_a_record_with_lost_chunks_does_not_block_a_ring_change() -> None:
     node = cluster.nodes["n4"]
     assert transfer(cluster) == ["n1", "n2", "n3"]
     assert node.transfer.puller.state.partitions_left == 1
-    assert f"'b/{rotten}' cannot be copied: its record on n2" in node.transfer.why_waiting()
+    assert f"'b/{rotten}' cannot be copied: its record on n2" in node.transfer.wait_reason()
     for _ in range(4):
         cluster.pass_time(BLOCKED_RETRY_S)
         assert transfer(cluster) == ["n1", "n2", "n3"]
@@ -324,7 +329,7 @@ def test_a_member_that_still_recovers_its_data_is_no_source() -> None:
     assert transfer(cluster, "n4") == []
     lacking = cluster.nodes["n4"].transfer.puller.state.incomplete_pairs()
     assert {pair[1] for pairs in lacking for pair in pairs} == {"n2"}
-    why = cluster.nodes["n4"].transfer.why_waiting()
+    why = cluster.nodes["n4"].transfer.wait_reason()
     assert why.startswith("n2 must first build its Merkle trees, recover lost data")
     while cluster.run(lost.disk_recovery.step()):
         pass
@@ -340,7 +345,7 @@ def test_future_owner_without_space_reports_it_and_continues_when_it_has_space()
     node.engine.bytes_max = 0
     cluster.change("n1", "n2", "n3", "n4")
     assert transfer(cluster, "n4") == []
-    assert node.transfer.why_waiting() == NO_ROOM
+    assert node.transfer.wait_reason() == DISK_FULL_MESSAGE
     node.engine.bytes_max = None
     cluster.pass_time(RETRY_S)
     assert transfer(cluster) == cluster.names
@@ -377,12 +382,12 @@ def test_a_disk_recovery_and_the_removal_of_a_dead_member_do_not_block_each_othe
     cluster.told("n4", "n2", "dead")
     fill_up(cluster, node)
     assert not node.node_state.has_all_data
-    assert "n2, which is down and may have the only replica" in node.disk_recovery.why_waiting()
+    assert "n2, which is down and may have the only replica" in node.disk_recovery.wait_reason()
     cluster.change("n1", "n3", "n4", "n5", removed="n2")
     up = ["n1", "n3", "n4", "n5"]
     fill_up(cluster, node)
     assert not node.node_state.has_all_data, "n2 may yet come back"
-    assert node.disk_recovery.why_waiting() == ""
+    assert node.disk_recovery.wait_reason() == ""
     assert transfer(cluster, *up) == up
     check(cluster)
     strict = [cluster.bodies("n4", f"k{i}", quorum="strict") for i in range(KEYS)]
@@ -440,7 +445,7 @@ def test_a_node_that_gains_nothing_reports_this_immediately() -> None:
     assert node.view.layouts.said == [2]
     assert cluster.sent == []
     assert not cluster.run(cluster.nodes["n4"].transfer.step())
-    assert cluster.nodes["n4"].transfer.why_waiting().startswith("This node is building its")
+    assert cluster.nodes["n4"].transfer.wait_reason().startswith("This node is building its")
     assert cluster.nodes["n4"].view.layouts.said == []
 
 
@@ -575,13 +580,13 @@ def test_only_one_late_member_is_checked_at_a_time() -> None:
 
     node.view.layouts.acked_layout = noted  # type: ignore[method-assign]
     cluster.run(node.transfer.step())
-    assert "n4" in node.transfer.why_waiting()
+    assert "n4" in node.transfer.wait_reason()
     asked.clear()
     cluster.run(node.transfer.step())
     assert set(asked) == {"n4"}
     cluster.nodes["n4"].view.layouts.stuck_at = None
     cluster.run(node.transfer.step())
-    assert "n7" in node.transfer.why_waiting()
+    assert "n7" in node.transfer.wait_reason()
     cluster.nodes["n7"].view.layouts.stuck_at = None
     assert transfer(cluster, "n9") == ["n9"]
     asked.clear()

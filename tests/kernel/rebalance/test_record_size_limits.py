@@ -14,7 +14,7 @@ from dynamo.kernel.model.size_limits import CHUNKS_MAX, RECORD_BYTES_MAX, VERSIO
 from dynamo.kernel.peers.api import BATCH_BYTES_MAX
 from dynamo.kernel.replica.local import REPLIES_BYTES_MAX, fit_replies
 from dynamo.kernel.wire.batches import encode_batch
-from dynamo.kernel.wire.error_codec import AGAIN
+from dynamo.kernel.wire.error_codec import RETRY_REPLY
 from dynamo.kernel.wire.peer_messages import Merge, MergeReply, ReadReply
 from dynamo.rest.write_headers import META_BYTES_MAX
 from tests.support.cluster import TestCluster
@@ -123,8 +123,8 @@ def test_a_rejected_hint_is_sent_again_after_the_owner_has_restarted() -> None:
 def test_replies_that_do_not_fit_are_left_for_another_request() -> None:
     large = ReadReply(siblings(3, REPLIES_BYTES_MAX // 4))
     small = MergeReply({"a": 1})
-    assert fit_replies([large, large, small, large]) == [large, AGAIN, small, AGAIN]
-    assert fit_replies([ReadReply(siblings(5, REPLIES_BYTES_MAX // 4)), large])[1] == AGAIN
+    assert fit_replies([large, large, small, large]) == [large, RETRY_REPLY, small, RETRY_REPLY]
+    assert fit_replies([ReadReply(siblings(5, REPLIES_BYTES_MAX // 4)), large])[1] == RETRY_REPLY
     assert len(encode_batch(fit_replies([large] * 9))) < 2 * REPLIES_BYTES_MAX
 
 

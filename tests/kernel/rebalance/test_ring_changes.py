@@ -10,10 +10,10 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from dynamo.errors import NoSuchMember, NotReady, Refused
+from dynamo.errors import NoSuchMember, NotReady, OperationRefused
 from dynamo.kernel.interfaces import RingChangeStatus
 from dynamo.kernel.membership.layout.ring_changes import RingChanges
-from dynamo.kernel.membership.layout.service import MAY_FOLLOW, Make
+from dynamo.kernel.membership.layout.service import MAY_FOLLOW, LayoutBuilder
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.ring.layout.data_requirements import Moving, TransferReport
 from dynamo.kernel.ring.layout.layout import Layout
@@ -21,7 +21,7 @@ from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.wire.control_messages import LayoutAccept, LayoutPrepare
 from dynamo.kernel.wire.message import PeerRequest
-from dynamo.ops.change_progress import underway
+from dynamo.ops.change_progress import merge_transfer_reports
 from tests.support.cluster import GossipCluster
 from tests.support.cluster_node import TestNode
 from tests.support.rings import Asked, ask, changes, layouts, settle
@@ -45,7 +45,7 @@ def test_leaving_fewer_members_than_replicas_needs_force() -> None:
     cluster, n1 = cluster_of("n1", "n2", "n3")
     before = n1.view.layout
     for change in (changes(n1, 3).leave(), changes(n1, 7).leave()):
-        with pytest.raises(Refused) as raised:
+        with pytest.raises(OperationRefused) as raised:
             ask(cluster, change)
         assert raised.value.code == "too_few_members"
     assert layouts(cluster) == {before}
@@ -59,7 +59,7 @@ def test_some_changes_are_rejected_even_with_force(force: bool) -> None:
     cluster, n1 = cluster_of("n1", "n2", "n3")
     before = n1.view.layout
     for name, code in (("n2", "not_dead"), ("n1", "leave_instead")):
-        with pytest.raises(Refused) as raised:
+        with pytest.raises(OperationRefused) as raised:
             ask(cluster, changes(n1).remove(name, force=force))
         assert raised.value.code == code
     with pytest.raises(NoSuchMember):
@@ -68,12 +68,12 @@ def test_some_changes_are_rejected_even_with_force(force: bool) -> None:
     for node in cluster.up:
         node.syncs = False
     ask(cluster, changes(n1).leave(force=force))
-    with pytest.raises(Refused) as raised:
+    with pytest.raises(OperationRefused) as raised:
         ask(cluster, changes(n1).leave(force=force))
     assert raised.value.code == "change_under_way"
 
     cluster, n1 = cluster_of("n1")
-    with pytest.raises(Refused) as raised:
+    with pytest.raises(OperationRefused) as raised:
         ask(cluster, changes(n1).leave(force=force))
     assert raised.value.code == "last_member"
 
@@ -83,7 +83,7 @@ def test_the_last_member_serves_after_a_restart() -> None:
     cluster, n1 = cluster_of("n1", "n2")
     n2 = cluster.nodes["n2"]
     ask(cluster, changes(n2).leave())
-    cluster.until(lambda: n2.layout_store.out, "n2 is out of the ring")
+    cluster.until(lambda: n2.layout_store.has_left, "n2 is out of the ring")
     cluster.pass_time(2)
     n2.stop()
     cluster.pass_time(2)
@@ -97,7 +97,7 @@ def test_a_change_is_rejected_while_another_is_almost_finished() -> None:
     cluster, n1 = cluster_of("n1", "n2", "n3")
     cluster.start("n4", "n1")
     cluster.until(lambda: n1.view.layout.stage == "going", "it is almost finished")
-    with pytest.raises(Refused, match="almost finished") as raised:
+    with pytest.raises(OperationRefused, match="almost finished") as raised:
         ask(cluster, changes(n1).leave())
     assert raised.value.code == "change_under_way"
     settle(cluster, "n1", "n2", "n3", "n4")
@@ -114,7 +114,7 @@ def test_a_change_is_checked_again_if_another_was_decided_first() -> None:
     both = [Asked(changes(node, 3).leave()) for node in (n1, cluster.nodes["n2"])]
     cluster.until(lambda: all(asked.done for asked in both), "both are answered")
     assert sorted(asked.failed for asked in both) == [False, True]
-    with pytest.raises(Refused, match="there are 2 members for 3 replicas"):
+    with pytest.raises(OperationRefused, match="there are 2 members for 3 replicas"):
         next(asked for asked in both if asked.failed).result()
     cluster.pass_time(1)
     (layout,) = layouts(cluster)
@@ -137,7 +137,7 @@ def test_a_dead_member_can_be_removed_while_a_node_joins() -> None:
 # Changes that were asked for under an earlier layout.
 
 A, B, C, D, E = (RingMember(name) for name in "abcde")
-FOUNDED = Layout().found_cluster([A, B, C, D], 1)
+FOUNDED = Layout().bootstrap([A, B, C, D], 1)
 LEAVING = follow(FOUNDED, B, C, D)
 """The next layout, in which `a` leaves."""
 STAYING = follow(LEAVING, A, B, C, D)
@@ -153,7 +153,7 @@ class Deciding:
     def __init__(self, *layouts: Layout) -> None:
         self.layout, *self.later = layouts
 
-    async def propose(self, make: Make, patience: float) -> Layout:
+    async def propose(self, make: LayoutBuilder, patience: float) -> Layout:
         made = make(self.layout)
         for layout in self.later:
             made = make(layout)
@@ -186,7 +186,7 @@ def test_a_late_change_is_rejected_if_its_member_was_changed_meanwhile(
     asked: str, layouts: tuple[Layout, ...]
 ) -> None:
     """A late leave must not undo a cancel, and a late cancel must not undo a newer leave."""
-    with pytest.raises(Refused, match="Nothing more was done") as raised:
+    with pytest.raises(OperationRefused, match="Nothing more was done") as raised:
         late(asked, *layouts)
     assert raised.value.code == "ring_changed"
 
@@ -299,7 +299,10 @@ def moving(source: str, target: str) -> Moving:
 
 
 def test_no_progress_is_reported_without_a_change() -> None:
-    assert underway({"n1": TransferReport(), "n2": TransferReport()}) == RingChangeStatus()
+    assert (
+        merge_transfer_reports({"n1": TransferReport(), "n2": TransferReport()})
+        == RingChangeStatus()
+    )
 
 
 def test_the_progress_is_the_sum_over_all_members() -> None:
@@ -311,15 +314,15 @@ def test_the_progress_is_the_sum_over_all_members() -> None:
         "n4": TransferReport((), Progress(0, 8, 0, 0.0, None), "It counts its keys first."),
         "n4/2": TransferReport((), None, "Another process of the host waits too."),
     }
-    assert underway({"n1": mine, **others}) == RingChangeStatus(
+    assert merge_transfer_reports({"n1": mine, **others}) == RingChangeStatus(
         waits_for=("n3 is not there.", "Another process of the host waits too."),
         transfers=(moving("n2", "n1"), moving("n1", "n3")),
         partitions_left=18,
         bytes=1500,
         seconds_left=90.0,
     )
-    assert underway({"n4": others["n4"]}).seconds_left is None
-    assert underway({"n1": mine}).seconds_left == 30.0
+    assert merge_transfer_reports({"n4": others["n4"]}).seconds_left is None
+    assert merge_transfer_reports({"n1": mine}).seconds_left == 30.0
 
 
 def split(cluster: GossipCluster) -> tuple[TestNode, TestNode]:
@@ -389,7 +392,7 @@ def test_a_node_that_was_removed_by_the_only_other_one_does_not_return() -> None
     cluster.run(n1.changing.remove("n2", force=True))
     cluster.until(lambda: n1.ring() == {"n1"}, "n1 is alone")
     cluster.heal()
-    cluster.until(lambda: n2.layout_store.out, "n2 hears of it")
+    cluster.until(lambda: n2.layout_store.has_left, "n2 hears of it")
 
 
 def test_node_partitioned_during_decommission_loses_no_file() -> None:
@@ -432,7 +435,7 @@ def test_a_leave_that_waits_for_a_dead_member_can_be_cancelled_to_remove_that_on
     cluster.pass_time(10)
     (why,) = n1.changing.layouts.waits_for()
     assert "Only n2 can take over" in why
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(OperationRefused) as refused:
         cluster.run(n1.changing.remove("n2", force=True))
     assert str(refused.value).endswith("Or cancel their departure first: `dynamo ring cancel n3`.")
     cluster.run(n3.changing.cancel_leave())
@@ -451,7 +454,9 @@ def test_empty_node_replaces_the_dead_peer_of_a_leaving_member() -> None:
     cluster.run(n2.changing.leave(force=True))
     n1.kill()
     cluster.until(lambda: n2.liveness()["n1"] == "dead", "n1 is dead")
-    with pytest.raises(Refused, match="start an empty node under the name n1, which copies"):
+    with pytest.raises(
+        OperationRefused, match="start an empty node under the name n1, which copies"
+    ):
         cluster.run(n2.changing.remove("n1", force=True))
     n1 = cluster.start("n1", "n2", wipe=True)
     cluster.until(lambda: n1.view.joined, "n1 is back")

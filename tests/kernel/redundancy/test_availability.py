@@ -50,7 +50,7 @@ def test_the_spare_is_the_most_failures_that_fail_no_request(seed: int) -> None:
     r, w = (rng.choice(("quorum", rng.randint(1, n))) for _ in "rw")
     needs = needs_of(ring, n=n, r=r, w=w, quorum=rng.choice(("strict", "sloppy")))
     down = set(rng.sample(ring.hosts, rng.randint(0, 2)))
-    prospect = RingOutage(ring, None, frozenset(down)).judge(needs)
+    prospect = RingOutage(ring, None, frozenset(down)).assess(needs)
     assert (prospect.unreadable, prospect.unwritable) == list_failures(ring, needs, down)
     assert prospect.can_list == (not prospect.unreadable)
     up = sorted(set(ring.hosts) - down)
@@ -66,8 +66,8 @@ def test_the_spare_is_the_most_failures_that_fail_no_request(seed: int) -> None:
 def test_missing_fragments_fail_only_reads() -> None:
     ring = ring_of("abcdef")
     needs = needs_of(ring, Scheme(ring, 5, 6, 5), n=5, quorum="strict")
-    assert RingOutage(ring, None, frozenset()).judge(needs).spare == 1
-    prospect = RingOutage(ring, None, frozenset("ab")).judge(needs)
+    assert RingOutage(ring, None, frozenset()).assess(needs).spare == 1
+    prospect = RingOutage(ring, None, frozenset("ab")).assess(needs)
     assert (len(prospect.unreadable), prospect.unwritable, prospect.can_list) == (16, set(), True)
 
 
@@ -76,15 +76,15 @@ def test_a_strict_write_needs_a_majority_for_its_timestamp() -> None:
     outage = RingOutage(ring, None, frozenset("ab"))
     for conflicts, unwritable in (("siblings", 0), ("latest", 16)):
         needs = needs_of(ring, r=1, w=1, quorum="strict", conflicts=conflicts)
-        assert len(outage.judge(needs).unwritable) == unwritable
+        assert len(outage.assess(needs).unwritable) == unwritable
     assert not outage.can_change_buckets
 
 
 def test_writes_and_linearizable_reads_need_both_rings() -> None:
     ring = ring_of("abc")
     outage = RingOutage(ring, ring_of("abcd"), frozenset("cd"))
-    siblings = outage.judge(needs_of(ring, quorum="strict"))
-    latest = outage.judge(needs_of(ring, quorum="strict", conflicts="latest"))
+    siblings = outage.assess(needs_of(ring, quorum="strict"))
+    latest = outage.assess(needs_of(ring, quorum="strict", conflicts="latest"))
     assert siblings.unwritable == latest.unwritable == latest.unreadable != set()
     assert (siblings.unreadable, latest.can_list) == (set(), True)
 
@@ -92,7 +92,7 @@ def test_writes_and_linearizable_reads_need_both_rings() -> None:
 def test_an_owner_that_recovers_from_one_that_is_down_counts_only_in_a_sloppy_read() -> None:
     ring = ring_of("abc")
     outage = RingOutage(ring, None, frozenset("a"), frozenset([("b", 3, 5)]))
-    strict, sloppy = (outage.judge(needs_of(ring, quorum=each)) for each in ("strict", "sloppy"))
+    strict, sloppy = (outage.assess(needs_of(ring, quorum=each)) for each in ("strict", "sloppy"))
     assert (strict.unreadable, strict.unwritable, strict.can_list) == ({5}, set(), False)
     assert (sloppy.spare, sloppy.may_miss_writes) == (0, True)
 
@@ -102,4 +102,4 @@ def test_a_versioned_write_needs_r_responses_but_no_owner() -> None:
     outage = RingOutage(ring, None, frozenset(ring.owners(0, 3)))
     for r, is_writable in ((2, True), (4, False)):
         needs = attrs.evolve(needs_of(ring, n=max(r, 3), r=r, w=1), is_versioned=True)
-        assert (0 not in outage.judge(needs).unwritable) == is_writable
+        assert (0 not in outage.assess(needs).unwritable) == is_writable

@@ -104,7 +104,7 @@ def test_the_guard_remembers_that_the_last_owner_has_missed_writes(sign):
     cluster = stored(code="") if sign == "none" else with_refused_hint("new")
     node = cluster.nodes["n3"]
     if sign in ("full", "repaired"):
-        node.kernel.storage.disk.health.note("chunks", StorageFull("The disk is full."))
+        node.kernel.storage.disk.health.record_fault("chunks", StorageFull("The disk is full."))
     if sign == "repaired":
         cluster.compare_all()
     if sign != "full":

@@ -139,9 +139,9 @@ def test_a_start_compares_only_a_sample_if_the_chunks_were_complete(was_complete
         node.chunks.delete(min(node.chunks.stored))
     assert not node.chunks.is_complete()
     with patch("dynamo.kernel.redundancy.inventory.SAMPLE_CHUNKS", 1):
-        while node.background.inventory.why_unverified():
+        while node.background.inventory.unverified_reason():
             cluster.run(node.background.inventory.step())
-    assert (node.background.inventory.last.compared < total) == (was_complete and not is_lost)
+    assert (node.background.inventory.last_scan.compared < total) == (was_complete and not is_lost)
     while cluster.run(node.background.inventory.step()):
         pass
     assert node.chunks.is_complete() != is_lost
@@ -155,7 +155,7 @@ def test_a_chunk_that_fsck_removed_is_found_after_the_sample():
     with patch("dynamo.kernel.redundancy.inventory.SAMPLE_CHUNKS", 1):
         while cluster.run(node.background.inventory.step()):
             pass
-    assert node.background.inventory.last.lost
+    assert node.background.inventory.last_scan.lost
 
 
 def test_the_quarantine_is_verified_before_a_loss_is_reported():

@@ -80,7 +80,7 @@ def test_the_state_of_a_file_follows_its_worst_chunk():
     ],
 )
 def test_each_run_of_stripes_has_its_needed_and_intact_shards(shards, spreads):
-    found = locate(*shards).spreads()
+    found = locate(*shards).shard_combinations()
     assert [[(each.needed, len(each.holders)) for each in sets] for sets in found] == spreads
 
 

@@ -195,7 +195,7 @@ def test_a_write_in_progress_is_not_reported_as_a_difference() -> None:
     for _ in range(6):
         for node in cluster.nodes.values():
             cluster.run(node.repair.step())
-    assert sum(len(node.repair._found) for node in cluster.nodes.values()) > 0
+    assert sum(len(node.repair._pending_syncs) for node in cluster.nodes.values()) > 0
     for node in cluster.nodes.values():
         assert not [p for p in list(node.repair.iter_reports()) if p["differing"]]
     record = cluster.nodes["n1"].owned("k")
@@ -318,7 +318,7 @@ def test_an_unreadable_record_does_not_stop_other_repairs() -> None:
         write(cluster, "n2", f"k{i}", b"new")
     write(cluster, "n2", "bad", b"new")
     node = cluster.nodes["n1"]
-    place = row_keys.row(node.buckets.get("b").bucket_id, b"bad")
+    place = row_keys.row_key(node.buckets.get("b").bucket_id, b"bad")
     cluster.wait(node.committer.submit(lambda txn: txn.put("records", place, b"\x01\xff")))
     cluster.compare_all()
     assert all(equal(cluster, f"k{i}") for i in range(10))
@@ -364,7 +364,7 @@ def test_a_key_list_leaves_out_keys_that_the_peer_should_not_own() -> None:
 
     def listed(copies: int) -> list[bytes]:
         leaves = range(node.merkle_index.shape.leaves)
-        found = [node.keeper.listing(copies, p, leaves, b"") for p in range(64)]
+        found = [node.keeper.list_entries(copies, p, leaves, b"") for p in range(64)]
         assert all(last == b"" for _, last in found)
         return [placed.bucket_id for keys, _ in found for placed in keys.values()]
 
@@ -483,5 +483,5 @@ def test_a_node_compares_only_with_peers_that_share_a_partition() -> None:
         groups = [ring.owners(partition, copies) for partition in range(ring.partitions)]
         return {name for group in groups if "n2" in group for name in group} - {"n2"}
 
-    assert set(repair._rounds) == sharers(3)
-    assert len(repair._rounds) < 11
+    assert set(repair._schedules) == sharers(3)
+    assert len(repair._schedules) < 11

@@ -27,12 +27,12 @@ def test_the_removal_rule(references, stale, is_pinned):
     digest = disk.chunk(b"chunk")
     miscount(disk, {digest: references})
     if is_pinned:
-        disk.records.uses.add_upload(digest)
-    now(disk.records.discard([digest], {} if stale is None else {digest: stale}))
+        disk.records.pins.add_upload(digest)
+    now(disk.records.discard_chunks([digest], {} if stale is None else {digest: stale}))
     stays = is_pinned or references > (stale or 0)
     assert disk.chunks.has(digest) == stays
     assert (digest in disk.chunks.aside) == (not stays and stale is not None)
-    assert len(disk.records.uses) == (is_pinned and not references and stale is None)
+    assert len(disk.records.pins) == (is_pinned and not references and stale is None)
 
 
 @pytest.mark.parametrize(("is_hurried", "seconds"), [(False, 3660), (True, 90)])
@@ -45,21 +45,21 @@ def test_only_uploads_that_are_not_renewed_are_freed(is_hurried, seconds):
         node.background.sweep.hurry()
     for elapsed in range(0, seconds, 30):
         assert len(node.chunks.stored) == 2 or elapsed > seconds - 60
-        node.records.uses.renew_upload(b"running")
+        node.records.pins.renew_upload(b"running")
         cluster.pass_time(30)
     assert list(node.chunks.stored.values()) == [b"running"]
 
 
 def test_a_running_upload_keeps_the_chunks_whose_pins_were_evicted():
     disk = Disk()
-    uses = disk.records.uses
+    uses = disk.records.pins
     uses.uploads_max = 1
     for data in (b"first", b"second"):
         uses.add_upload(disk.chunk(data), b"upload")
     finish(sweep := build_sweep(disk.records))
     assert len(disk.chunks.stored) == 2
     for _ in range(ABANDONED_CHECKS + 1):
-        disk.records.free(uses.expire(0))
+        disk.records.free_chunks(uses.expire(0))
     finish(sweep)
     assert not disk.chunks.stored
 
@@ -105,9 +105,9 @@ def test_an_audit_fetches_missing_chunks_and_deletes_none():
     before = dict(node.chunks.stored)
     node.chunks.stored.clear()
     cluster.wait(node.chunks.write(digest_of(b"unknown"), b"unknown"))
-    node.chunks.is_doubted = True
+    node.chunks.needs_audit = True
     while cluster.run(node.background.sweep.step()):
         pass
     assert node.chunks.stored == before
     assert list(node.chunks.aside.values()) == [b"unknown"]
-    assert not node.chunks.is_doubted
+    assert not node.chunks.needs_audit

@@ -79,7 +79,7 @@ def test_repaired_replica_count_is_reported_once() -> None:
     cluster.put("n1", "j", b"x")
     cluster.pass_time(2)
     node = cluster.nodes["n1"]
-    node.background.corruption_repair.tell = told.append
+    node.background.corruption_repair.notify = told.append
     for key in ("j", "k"):
         node.damage(key)
         cluster.bodies("n1", key)
@@ -384,12 +384,12 @@ def test_an_unresponsive_peer_does_not_block_a_repair() -> None:
     began = cluster.clock.seconds()
     cluster.mend("n1")
     assert not unread(cluster, "n1")
-    assert cluster.clock.seconds() - began <= corruption_repair.PATIENCE_S + 1
+    assert cluster.clock.seconds() - began <= corruption_repair.REPLY_TIMEOUT_S + 1
 
 
 def test_the_number_of_waiting_repairs_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """The scrub finds the rest again."""
-    monkeypatch.setattr(corruption_repair, "WAITING_MAX", 2)
+    monkeypatch.setattr(corruption_repair, "QUEUE_MAX", 2)
     repair = TestCluster(1).nodes["n1"].background.corruption_repair
     for i in range(5):
         repair.record_corrupt(b"bucket-1", b"%d" % i)
@@ -446,14 +446,14 @@ def test_owners_that_never_had_a_file_do_not_prove_that_it_does_not_exist() -> N
         with pytest.raises(QuorumNotMet):
             cluster.get("n1", "k")
         cluster.mend()
-        cluster.pass_time(corruption_repair.MUTUAL_S)
+        cluster.pass_time(corruption_repair.MUTUAL_WAIT_S)
         cluster.mend()
         cluster.spread()
     cluster.put("n1", "k", b"new")
     cluster.pass_time(1)
     cluster.spread()
     assert [cluster.bodies(name, "k", r=3) for name in cluster.names] == [[b"new"]] * 3
-    assert [node.buckets.spreading for node in cluster.nodes.values()] == [{}] * 3
+    assert [node.buckets.previous_copies for node in cluster.nodes.values()] == [{}] * 3
 
 
 @pytest.mark.parametrize("at", range(4))

@@ -11,7 +11,7 @@ from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.events import Notice
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.repair import hinted_handoff as handoff_module
-from dynamo.kernel.repair.hinted_handoff import LACKING_S
+from dynamo.kernel.repair.hinted_handoff import MISSING_GRACE_S
 from dynamo.kernel.storage.records import hints, row_keys
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire import peer_messages
@@ -55,7 +55,7 @@ def test_completed_handoff_is_reported() -> None:
     """A few hints for a member that had missed nothing when it came up are not worth a sentence."""
     cluster, told = TestCluster(3), list[Notice]()
     hinted_handoff = cluster.nodes["n1"].hinted_handoff
-    hinted_handoff.tell = told.append
+    hinted_handoff.notify = told.append
     away(cluster, "n3", 200)
     cluster.hand_off()
     hinted_handoff.member_appeared("n3")
@@ -75,11 +75,11 @@ def test_only_hints_for_healthy_members_count_as_deliverable() -> None:
     away(cluster, "n3", 20)
     hinted_handoff = cluster.nodes["n1"].hinted_handoff
     cluster.told("n1", "n3", "dead")
-    assert (hinted_handoff.due(), hinted_handoff.progress()) == (0, (0, 20))
+    assert (hinted_handoff.unblocked_work(), hinted_handoff.progress()) == (0, (0, 20))
     cluster.told("n1", "n3", "alive")
-    assert hinted_handoff.due() == 20
+    assert hinted_handoff.unblocked_work() == 20
     cluster.hand_off()
-    assert hinted_handoff.due() == 0
+    assert hinted_handoff.unblocked_work() == 0
 
 
 def test_a_batch_with_large_bodies_has_fewer_hints() -> None:
@@ -262,14 +262,14 @@ def test_a_hint_that_cannot_be_delivered_does_not_block_the_others() -> None:
     for name in ("n1", "n2"):
         cluster.nodes[name].chunks.stored.clear()
     node = cluster.nodes["n1"]
-    place = row_keys.row(node.buckets.get("b").bucket_id, b"bad")
+    place = row_keys.row_key(node.buckets.get("b").bucket_id, b"bad")
     cluster.wait(node.committer.submit(lambda txn: txn.put("records", place, b"\x01\xff")))
     for _ in range(20):
         cluster.run(node.hinted_handoff.step())
     assert missing(cluster, "n3", 100) == 0
     assert cluster.hints() == {"n1": {"n3": 2}}
     assert node.hinted_handoff.undeliverable() == {}, "Chunks that are missing often turn up."
-    cluster.pass_time(LACKING_S)
+    cluster.pass_time(MISSING_GRACE_S)
     cluster.run(node.hinted_handoff.step())
     assert node.hinted_handoff.undeliverable() == {"n3": 1}
 

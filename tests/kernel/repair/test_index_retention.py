@@ -13,11 +13,11 @@ from dynamo.kernel.repair.index_retention import (
     TOUCHED_AT_ONCE,
     TOUCHES,
     IndexRetention,
-    pages_moved,
+    count_io_pages,
 )
 from dynamo.kernel.storage.disk.engine import TouchedPages
 from dynamo.kernel.storage.disk.preloader import Preloader
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.disk import build_records, now
 from tests.support.memory_chunks import MemoryChunks
@@ -45,11 +45,11 @@ class PagedEngine(MemoryEngine):
 class Machine(Preloader):
     """A node with an index of `records` and `bodies`, and what it finds out about its disk."""
 
-    is_disk_read = True
+    has_recent_miss = True
     is_needed = False
 
     def __init__(self, records: int = 1000, bodies: int = 500, **more: Any) -> None:
-        super().__init__(run_here, lambda: 0.0)
+        super().__init__(run_inline, lambda: 0.0)
         self.engine = PagedEngine(records=records, bodies=bodies)
         self.all = [("records", n) for n in range(records)] + [("bodies", n) for n in range(bodies)]
         self.moved = 10_000
@@ -91,11 +91,11 @@ def test_while_everything_is_in_memory_nothing_is_touched() -> None:
     """What the node has written until then does not count later."""
     machine = Machine()
     machine.load_all()
-    machine.is_disk_read = False
+    machine.has_recent_miss = False
     for _ in range(5):
         machine.moved += 1000
         assert machine.touch() == []
-    machine.is_disk_read = True
+    machine.has_recent_miss = True
     assert machine.touch() == []
 
 
@@ -174,4 +174,4 @@ def test_an_empty_table_does_not_keep_the_task_busy(records: int, bodies: int) -
 
 
 def test_the_system_counts_what_this_process_reads_and_writes() -> None:
-    assert 0 <= pages_moved() <= pages_moved()
+    assert 0 <= count_io_pages() <= count_io_pages()

@@ -207,7 +207,7 @@ def test_access_keys_keep_permissions_in_a_recreated_bucket() -> None:
     kept, lost = (Right(old.bucket_id, "DKEY", "write", prefix) for prefix in ("kept/", "lost/"))
     for right in (kept, lost):
         entry = BucketProperties(entry=b"")
-        cluster.run(changes.make(right.entry_name, entry, change=False))
+        cluster.run(changes.create_or_update(right.entry_name, entry, change=False))
     cluster.run(changes.delete(lost.entry_name))
     link(cluster, ALONE, OTHERS, up=False)
     cluster.pass_time(1)
@@ -230,13 +230,13 @@ def test_a_key_that_was_revoked_meanwhile_gets_no_permission_there(is_recreated:
     key = key_entry_name("DKEY")
     right = Right(cluster.nodes["n1"].buckets.get("b").bucket_id, "DKEY", "write")
     for name in (key, right.entry_name):
-        cluster.run(changes.make(name, BucketProperties(), change=False))
+        cluster.run(changes.create_or_update(name, BucketProperties(), change=False))
     link(cluster, ALONE, OTHERS, up=False)
     cluster.pass_time(1)
     delete(cluster)
     cluster.run(changes.delete(key))
     if is_recreated:
-        cluster.run(changes.make(key, BucketProperties(), change=False))
+        cluster.run(changes.create_or_update(key, BucketProperties(), change=False))
     cluster.pass_time(1)
     cluster.put("n1", "k")
     cluster.pass_time(2)
@@ -430,7 +430,7 @@ def test_unmovable_file_does_not_block_cleanup_of_other_deleted_buckets(purges: 
 
 
 def test_a_restart_does_not_rescan_a_deleted_bucket(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dynamo.kernel.repair.isolated_files.KEYS", 1)
+    monkeypatch.setattr("dynamo.kernel.repair.isolated_files.KEYS_AT_ONCE", 1)
     cluster = TestCluster(3)
     for number in range(6):
         cluster.put("n1", f"k{number}", b"x")

@@ -9,7 +9,7 @@ from twisted.internet.task import Clock, deferLater
 
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.repair import scrub as scrub_module
-from dynamo.kernel.repair.scrub import SLOW_PART, Scrubber
+from dynamo.kernel.repair.scrub import SLOW_DISK_SHARE, Scrubber
 from dynamo.kernel.repair.scrub_schedule import ScrubSchedule
 from dynamo.kernel.storage.disk.preloader import Preloader
 from tests.support.cluster import SCRUB_BYTES_PER_S, SCRUB_INTERVAL_S, TestCluster, body_of
@@ -170,7 +170,7 @@ def test_the_scrub_leaves_most_of_a_slow_disks_time_to_others(
     while scrub.passes < 1:
         cluster.run(scrub.step())
         cluster.pass_time(0.05)
-    assert 0 < reading <= SLOW_PART * (cluster.clock.seconds() - began) + 0.02
+    assert 0 < reading <= SLOW_DISK_SHARE * (cluster.clock.seconds() - began) + 0.02
 
 
 def test_the_scrub_does_not_catch_up_after_a_pause() -> None:

@@ -197,9 +197,9 @@ class Town:
 
     def arrive(self, letter: Letter) -> None:
         member = self.members[letter.to]
-        if member.fences.allows(letter.sent):
+        if member.fences.admit(letter.sent):
             if "watch" in self.care:
-                member.watches.key_touched(*KEY)
+                member.watches.record_write(*KEY)
             member.holds = max(member.holds, letter.state)
         self.end_of(letter)
 

@@ -41,7 +41,7 @@ def test_tombstones_are_deleted_when_all_members_agree(conflicts: str) -> None:
     assert cluster.reap() == 0
     assert sum(left(cluster)) == 3
     assert sum(rows(node, "graves") for node in cluster.nodes.values()) == 0
-    assert sum(node.tombstone_responder.reaped for node in cluster.nodes.values()) == 60
+    assert sum(node.tombstone_responder.purged_count for node in cluster.nodes.values()) == 60
     assert cluster.bodies("n4", "stays") == [b"x"]
     cluster.compare_all()
     assert sum(left(cluster)) == 3
@@ -56,7 +56,7 @@ def test_no_tombstone_is_deleted_while_a_member_is_down() -> None:
     assert cluster.reap() == 60
     assert left(cluster) == before
     why = "n4 must be up, because all members have to agree"
-    assert cluster.nodes["n1"].tombstone_collector.waits_for == why
+    assert cluster.nodes["n1"].tombstone_collector.wait_reason == why
     cluster.heal("n4")
     assert cluster.reap() == 0
 
@@ -90,7 +90,7 @@ def test_a_tombstone_is_kept_until_an_owner_that_missed_the_delete_has_it() -> N
     cluster.cut("n3")
     cluster.delete("n1", "k")
     for node in cluster.nodes.values():
-        for _, hint in node.records.hints.batch(node.engine.view(), "n3", b"", 10):
+        for _, hint in node.records.hints.read_batch(node.engine.view(), "n3", b"", 10):
             cluster.wait(node.records.drop_hints("n3", node.actor, [hint]))
     cluster.heal("n3")
     assert cluster.reap() == 2
@@ -237,8 +237,8 @@ def test_the_index_of_tombstones_follows_the_records() -> None:
     cluster.pass_time(1)
     for node in cluster.nodes.values():
         view = node.engine.view()
-        assert tombstone_index.count(view) == 6 == rows(node, "graves")
-        assert [key for _, _, key in tombstone_index.walk(view)] == sorted(
+        assert tombstone_index.count_tombstones(view) == 6 == rows(node, "graves")
+        assert [key for _, _, key in tombstone_index.walk_tombstones(view)] == sorted(
             [b"k%d" % i for i in range(1, 7)],
             key=lambda key: _place(node, key),
         )

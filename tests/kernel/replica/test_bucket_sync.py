@@ -7,7 +7,7 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
-from dynamo.errors import Corrupt, PeerBroke
+from dynamo.errors import Corrupt, PeerProtocolError
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.replica import bucket_sync
 from dynamo.kernel.replica.bucket_sync import BucketSync, list_difference, list_page
@@ -55,7 +55,7 @@ def exchange(table: BucketTable, peer: CountingPeer, *, has_ranges: bool = True)
 
 @pytest.mark.parametrize(("listed_max", "requests"), [(1500, 2), (1, 4)])
 def test_only_the_changed_state_is_sent(monkeypatch, listed_max, requests) -> None:
-    monkeypatch.setattr(bucket_sync, "LISTED_MAX", listed_max)
+    monkeypatch.setattr(bucket_sync, "RANGE_STATES_MAX", listed_max)
     table = aged_table([*HISTORY, KEY])
     peer = CountingPeer(aged_table([*HISTORY, KEY.delete(2)]))
     exchange(table, peer)
@@ -71,7 +71,7 @@ def test_an_empty_member_gets_the_whole_history_once(jobs) -> None:
     exchange(table, peer)
     assert (table.digest(), peer.states_sent) == (peer.table.digest(), 3 * jobs)
     assert not table.states
-    assert not table.gone.uncleaned
+    assert not table.purged.uncleaned
 
 
 def test_an_empty_member_costs_an_old_one_a_single_request() -> None:
@@ -102,5 +102,5 @@ def test_without_an_index_all_pages_are_compared_in_both_directions(without_inde
 def test_a_peer_that_makes_no_progress_ends_the_exchange(monkeypatch, reply) -> None:
     monkeypatch.setattr(CountingPeer, "call", lambda self, op: succeed(reply))
     table = aged_table(HISTORY[:600])
-    with pytest.raises(PeerBroke):
+    with pytest.raises(PeerProtocolError):
         exchange(table, CountingPeer(table))

@@ -11,7 +11,7 @@ from dynamo.errors import Corrupt, PeerRefused
 from dynamo.kernel.coordinator.bodies import uploads
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.repair.hinted_handoff import CONFIRMED_AT_ONCE
-from dynamo.kernel.replica.chunk_verification import VERIFIED_AT_ONCE, answer_verify
+from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, handle_verify
 from dynamo.kernel.wire.peer_messages import ChunksVerify
 from tests.kernel.rebalance.test_cleanup import clear
 from tests.kernel.rebalance.test_ownership_transfer import cluster_of, transfer
@@ -156,7 +156,7 @@ def test_a_node_keeps_a_file_while_its_owner_has_no_space_for_the_chunks() -> No
     spoil(cluster, owner)
     cluster.nodes[owner].chunks.bytes_max = 0
     assert clear(cluster, other) == 0
-    assert "could not be copied" in cluster.nodes[other].cleanup.waits_for
+    assert "could not be copied" in cluster.nodes[other].cleanup.wait_reason
     assert cluster.stream(other, "k") == BODY
 
 
@@ -177,5 +177,5 @@ def test_a_new_owner_verifies_the_chunks_that_it_has_already() -> None:
 def test_one_request_makes_a_node_read_only_a_few_chunks() -> None:
     cluster, owner, _ = with_a_spare_copy()
     digest = next(iter(cluster.nodes[owner].chunks.stored))
-    op = ChunksVerify((digest,) * (VERIFIED_AT_ONCE + 1))
-    assert cluster.run(answer_verify(cluster.nodes[owner].local, op)).digests == (digest,)
+    op = ChunksVerify((digest,) * (VERIFY_BATCH + 1))
+    assert cluster.run(handle_verify(cluster.nodes[owner].local, op)).digests == (digest,)

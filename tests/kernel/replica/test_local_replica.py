@@ -21,7 +21,7 @@ def test_each_request_of_a_mixed_batch_gets_its_own_reply() -> None:
     cluster = TestCluster(3)
     first, second = merges(cluster)
     read = Read(first.bucket_id, b"none", True)
-    replies = cluster.wait(cluster.nodes["n1"].local.answer([first, read, second]))
+    replies = cluster.wait(cluster.nodes["n1"].local.handle_batch([first, read, second]))
     assert [type(reply) for reply in replies] == [MergeReply, ReadReply, MergeReply]
     assert replies[1] == ReadReply(Record())
 
@@ -32,7 +32,7 @@ def test_merges_continue_if_the_peer_gives_up(mixed: bool) -> None:
     ops = merges(cluster)
     node = cluster.nodes["n1"]
     more = [Read(ops[0].bucket_id, b"none", True)] if mixed else []
-    answer = node.local.answer([*ops, *more])
+    answer = node.local.handle_batch([*ops, *more])
     commits = node.records.committer.commits
     cancelled: list[object] = []
     answer.addErrback(lambda f: cancelled.append(f.type))
@@ -49,7 +49,7 @@ def test_a_write_does_not_wait_until_the_chunks_of_a_failed_upload_are_deleted()
     node = cluster.nodes["n1"]
     stored = {digest_of(b"%d" % number): b"%d" % number for number in range(2000)}
     node.chunks.stored.update(stored)
-    cluster.wait(node.local.answer([ChunksDiscard(tuple(stored)), merges(cluster)[0]]), 0.05)
+    cluster.wait(node.local.handle_batch([ChunksDiscard(tuple(stored)), merges(cluster)[0]]), 0.05)
     assert node.chunks.stored
     cluster.pass_time(5)
     assert not node.chunks.stored

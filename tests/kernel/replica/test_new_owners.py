@@ -63,10 +63,10 @@ def test_reads_depend_on_the_others_only_until_all_owners_hold_the_same() -> Non
     """A restart in between changes nothing."""
     cluster = grown(1, 3)
     cluster.restart("n2")
-    assert all(node.buckets.spreading for node in cluster.nodes.values())
+    assert all(node.buckets.previous_copies for node in cluster.nodes.values())
     cluster.spread()
     for node in cluster.nodes.values():
-        assert node.buckets.spreading == {}
+        assert node.buckets.previous_copies == {}
         assert not node.read_dependencies.has_missed_writes
     for key in KEYS:
         assert all(cluster.nodes[name].owned(key).versions for name in cluster.ranking(key)[:3])
@@ -74,10 +74,10 @@ def test_reads_depend_on_the_others_only_until_all_owners_hold_the_same() -> Non
 
 def test_another_default_in_the_configuration_counts_as_a_change_of_all_buckets() -> None:
     cluster = TestCluster(3, n=1)
-    assert cluster.start("n1").buckets.spreading == {}
+    assert cluster.start("n1").buckets.previous_copies == {}
     cluster.start("n1", replication={"n": 3})
     node = cluster.nodes["n1"]
-    assert node.buckets.spreading == {node.buckets.get("b").bucket_id: 1}
+    assert node.buckets.previous_copies == {node.buckets.get("b").bucket_id: 1}
 
 
 @pytest.mark.parametrize(("before", "after"), [(5, 3), (None, 3)])
@@ -157,7 +157,7 @@ def test_a_file_whose_chunks_are_lost_does_not_keep_the_others_waiting() -> None
     for _ in range(5):
         cluster.spread()
         cluster.pass_time(10)
-    assert [node.buckets.spreading for node in cluster.nodes.values()] == [{}] * 5
+    assert [node.buckets.previous_copies for node in cluster.nodes.values()] == [{}] * 5
 
 
 def copied(cluster: TestCluster, *names: str) -> list[str]:

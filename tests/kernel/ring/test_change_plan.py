@@ -11,18 +11,18 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.errors import NoSuchMember, Refused
+from dynamo.errors import NoSuchMember, OperationRefused
 from dynamo.kernel.ring.layout.change_plan import (
     ChangePlan,
-    Held,
-    Rates,
+    DataUsage,
+    ReceiveRates,
     RingChange,
+    describe_refusal,
+    estimate_change,
     members_after,
-    plan,
     refusal_reason,
-    why_not,
 )
-from dynamo.kernel.ring.layout.layout import Layout, with_member, without
+from dynamo.kernel.ring.layout.layout import Layout, with_host_members, without_members
 from dynamo.kernel.ring.ring import Ring, RingMember
 from tests.support.examples import examples
 
@@ -41,9 +41,9 @@ some_members = st.lists(
 some_names = st.sets(st.sampled_from("abcdefgh"))
 some_held = st.dictionaries(
     st.sampled_from("abcdefgh"),
-    st.builds(Held, objects=st.integers(0, 10**6), bytes=st.integers(0, 10**12)),
+    st.builds(DataUsage, objects=st.integers(0, 10**6), bytes=st.integers(0, 10**12)),
 )
-RATES = Rates(objects=2000, bytes=32 * 2**20)
+RATES = ReceiveRates(objects=2000, bytes=32 * 2**20)
 EVERYBODY = frozenset("abcdefgh")
 
 
@@ -51,13 +51,13 @@ def made(
     before: list[RingMember],
     after: list[RingMember],
     alive: set[str] | frozenset[str] = EVERYBODY,
-    held: dict[str, Held] | None = None,
+    held: dict[str, DataUsage] | None = None,
     *,
     copies: int = 3,
     limit: int = 10**6,
 ) -> tuple[Ring, Ring, ChangePlan]:
     ring = Ring(before, 64, copies)
-    found = plan(ring, after, alive=alive, held=held or {}, rates=RATES, limit=limit)
+    found = estimate_change(ring, after, alive=alive, usage=held or {}, rates=RATES, limit=limit)
     return ring, Ring(after, 64, copies), found
 
 
@@ -114,7 +114,7 @@ def test_the_plan_reports_the_lowest_number_of_live_replicas(
 @given(some_members, some_members, some_held)
 @pytest.mark.long
 def test_sizes_are_estimated_from_the_members_that_report_them(
-    before: list[RingMember], after: list[RingMember], held: dict[str, Held]
+    before: list[RingMember], after: list[RingMember], held: dict[str, DataUsage]
 ) -> None:
     """The data is taken to be spread evenly over all copies. The time is that of the member that
     receives most."""
@@ -138,7 +138,7 @@ def test_sizes_are_estimated_from_the_members_that_report_them(
 def test_a_limit_on_the_listed_moves_does_not_change_the_totals(
     before: list[RingMember], after: list[RingMember], limit: int
 ) -> None:
-    held = {"a": Held(1000, 10**6), "b": Held(1000, 10**6)}
+    held = {"a": DataUsage(1000, 10**6), "b": DataUsage(1000, 10**6)}
     whole = made(before, after, held=held)[2]
     short = made(before, after, held=held, limit=limit)[2]
 
@@ -169,8 +169,8 @@ def test_shares_are_fractions_of_all_replicas_in_the_new_ring(
 def test_a_fourth_node_takes_a_quarter_of_the_replicas() -> None:
     """No other node receives data, and each partition always has three live copies."""
     ring = Ring(plain("abc"), 1024, 3)
-    held = {name: Held(100_000, 1024 * 10**6) for name in "abc"}
-    found = plan(ring, plain("abcd"), alive=EVERYBODY, held=held, rates=RATES, limit=5)
+    held = {name: DataUsage(100_000, 1024 * 10**6) for name in "abc"}
+    found = estimate_change(ring, plain("abcd"), alive=EVERYBODY, usage=held, rates=RATES, limit=5)
 
     assert found.ideal_share == pytest.approx(0.25)
     assert 0.95 <= (found.ratio or 0) <= 1.05
@@ -187,8 +187,8 @@ def test_the_data_of_a_dead_member_is_copied_from_live_ones() -> None:
     itself."""
     ring = Ring(plain("abcd"), 256, 3)
     kwargs: dict[str, Any] = {"held": {}, "rates": RATES, "limit": 10**6}
-    dead = plan(ring, plain("abc"), alive={"a", "b", "c"}, **kwargs)
-    left = plan(ring, plain("abc"), alive=EVERYBODY, **kwargs)
+    dead = estimate_change(ring, plain("abc"), alive={"a", "b", "c"}, **kwargs)
+    left = estimate_change(ring, plain("abc"), alive=EVERYBODY, **kwargs)
 
     givers = Counter(m.source for m in dead.moves)
     assert set(givers) == set("abc")
@@ -214,15 +214,15 @@ def test_members_after_each_kind_of_change() -> None:
     """A joining node brings its own zone and weight, unless the request names others."""
     e = RingMember("e", "east", 2.0)
     abcd = STEADY.members
-    assert members_after(RingChange("join", "e"), STEADY, e) == with_member(abcd, e)
+    assert members_after(RingChange("join", "e"), STEADY, e) == with_host_members(abcd, e)
     asked = RingChange("join", "e", zone="west", weight=0.5)
     assert members_after(asked, STEADY, e)[-1] == RingMember("e", "west", 0.5)
     for kind in ("leave", "remove"):
-        assert members_after(RingChange(kind, "b"), STEADY, e) == without(abcd, "b")
+        assert members_after(RingChange(kind, "b"), STEADY, e) == without_members(abcd, "b")
     heavier = members_after(RingChange("weight", "b", weight=2.0), STEADY, e)
-    assert heavier == with_member(abcd, RingMember("b", "", 2.0))
+    assert heavier == with_host_members(abcd, RingMember("b", "", 2.0))
     moved = members_after(RingChange("zone", "b", zone="west"), STEADY, e)
-    assert moved == with_member(abcd, RingMember("b", "west", 1.0))
+    assert moved == with_host_members(abcd, RingMember("b", "west", 1.0))
 
 
 def test_a_change_is_planned_on_top_of_the_one_in_progress() -> None:
@@ -243,7 +243,7 @@ def test_only_members_can_be_changed_or_removed(kind: Any) -> None:
 def test_a_member_cannot_join_again() -> None:
     """A node that is already joining cannot, either."""
     for name in ("a", "e"):
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(OperationRefused) as refused:
             members_after(RingChange("join", name), COMING, RingMember(name))
         assert refused.value.code == "already_member"
 
@@ -301,7 +301,9 @@ def test_changes_that_would_do_harm_are_rejected(
     """A plan tells the same reason beforehand."""
     assert refusal(kind, name, layout, words) == code
     found = refusal_reason(kind, name, layout, words, 3, "a" if kind == "remove" else name)
-    told = why_not(RingChange(kind, name), layout, words, 3, "a" if kind == "remove" else name)
+    told = describe_refusal(
+        RingChange(kind, name), layout, words, 3, "a" if kind == "remove" else name
+    )
     assert told == (str(found) if found is not None else None)
     if told is not None:
         assert told.endswith(".")
@@ -334,15 +336,15 @@ def test_rejection_suggests_an_alternative() -> None:
 def test_other_changes_are_rejected_only_while_a_ring_is_draining() -> None:
     """While a ring is still pending, another change can extend it."""
     for change in (RingChange("join", "f"), RingChange("weight", "a", weight=2.0)):
-        assert why_not(change, STEADY, ALIVE, 3, "a") is None
-        assert why_not(change, COMING, ALIVE, 3, "a") is None
-        assert "Try again" in (why_not(change, GOING, ALIVE, 3, "a") or "")
+        assert describe_refusal(change, STEADY, ALIVE, 3, "a") is None
+        assert describe_refusal(change, COMING, ALIVE, 3, "a") is None
+        assert "Try again" in (describe_refusal(change, GOING, ALIVE, 3, "a") or "")
 
 
 def test_a_plan_knows_that_a_dead_member_may_have_the_only_replica() -> None:
     ring, known = Ring(plain("abcd"), 64, 3), {"alive": set("abc"), "held": {}, "rates": RATES}
     lowest = [
-        plan(ring, plain("abc"), limit=0, copies_least=least, **known).lowest_copies
+        estimate_change(ring, plain("abc"), limit=0, min_copies=least, **known).lowest_copies
         for least in (None, 2, 1)
     ]
     assert lowest == [2, 1, 0]

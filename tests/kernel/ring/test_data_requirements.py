@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.ring.layout.data_requirements import (
     PullRequirements,
+    find_stale_owners,
     gained_partitions,
-    owners_left_behind,
     owners_without_data,
     pull_requirements,
     shrunk_partitions,
@@ -47,8 +47,8 @@ def asked(
         me,
         CLASSES,
         removed=removed_by(coming),
-        there=lambda n: n in there,
-        taken=lambda pair: pair in had,
+        is_up=lambda n: n in there,
+        is_pulled=lambda pair: pair in had,
     )
 
 
@@ -142,8 +142,8 @@ def test_reads_do_not_move_to_owners_without_data(
         coming,
         CLASSES,
         removed=removed_by(coming),
-        there=there.__contains__,
-        synced=synced.__contains__,
+        is_up=there.__contains__,
+        is_synced=synced.__contains__,
     )
     staying = {member.name for member in coming.members}
     stranded = {
@@ -169,8 +169,8 @@ def test_the_ring_change_waits_until_the_only_replica_was_pulled() -> None:
             coming,
             (1,),
             removed=removed,
-            there=there.__contains__,
-            synced=synced.__contains__,
+            is_up=there.__contains__,
+            is_synced=synced.__contains__,
         )
 
     assert missed(ring, coming, there, synced) == ("n3",), "n2 must stay until n3 has its data"
@@ -191,8 +191,8 @@ def test_the_only_replica_is_waited_for_while_its_owner_restarts() -> None:
             "n1",
             (1,),
             removed=removed,
-            there=lambda name: name == "n1",
-            taken=lambda pair: False,
+            is_up=lambda name: name == "n1",
+            is_pulled=lambda pair: False,
         )
 
     alone = {p for p in range(PARTITIONS) if ring.owners(p, 1) == ("n2",)}
@@ -207,7 +207,7 @@ def test_no_majority_of_old_owners_keeps_the_old_ring(
 ) -> None:
     """If a partition changes hands, each majority of its old owners has one that follows the
     change. Otherwise the change waits, unless those that do not follow are removed."""
-    missed = owners_left_behind(old, new, CLASSES, removed=removed, follows=follow.__contains__)
+    missed = find_stale_owners(old, new, CLASSES, removed=removed, will_follow=follow.__contains__)
     alone = set()
     for partition in range(PARTITIONS):
         for copies in CLASSES:
@@ -231,8 +231,8 @@ def test_owners_that_shrink_from_five_to_three_pull_from_all_that_remain() -> No
         "n1",
         [5],
         removed=("n4", "n5"),
-        there=lambda name: name == "n2",
-        taken=lambda pair: False,
+        is_up=lambda name: name == "n2",
+        is_pulled=lambda pair: False,
         needs_all_owners=shrunk_partitions(ring, rest, [5]),
     )
     assert set(needs.waiting.values()) == {("n3",)}

@@ -21,8 +21,8 @@ from dynamo.kernel.ring.layout.layout import (
     Layout,
     are_compatible,
     keeps_majorities,
-    with_member,
-    without,
+    with_host_members,
+    without_members,
 )
 from dynamo.kernel.ring.ring import Ring, RingMember
 from tests.support.examples import examples
@@ -40,7 +40,7 @@ def plain(names: Iterable[str]) -> tuple[RingMember, ...]:
 
 
 def steady(names: Iterable[str]) -> Layout:
-    return NONE.found_cluster(plain(names), 5)
+    return NONE.bootstrap(plain(names), 5)
 
 
 def coming(names: Iterable[str], then: Iterable[str]) -> Layout:
@@ -53,11 +53,11 @@ def coming(names: Iterable[str], then: Iterable[str]) -> Layout:
 
 
 def test_a_cluster_is_bootstrapped_once() -> None:
-    first = NONE.found_cluster(plain("ba"), 5)
+    first = NONE.bootstrap(plain("ba"), 5)
     assert first == Layout(1, 5, plain("ab"))
     assert (first.stage, first.order) == ("steady", (1, 5))
     with pytest.raises(AssertionError):
-        first.found_cluster(plain("a"), 6)
+        first.bootstrap(plain("a"), 6)
 
 
 def test_a_change_takes_three_layouts() -> None:
@@ -91,17 +91,17 @@ def test_the_steps_of_a_change_have_a_fixed_order() -> None:
 
 def test_a_second_join_extends_the_pending_ring() -> None:
     begun = coming("ab", "abc")
-    both = begun.change(with_member(begun.next_members, RingMember("d")))
+    both = begun.change(with_host_members(begun.next_members, RingMember("d")))
     assert both == Layout(3, 5, plain("ab"), plain("abcd"), coming=True)
 
 
 def test_a_change_back_to_the_present_ring_cancels_the_first_one() -> None:
     """The result is a new steady layout, from which any change can start."""
     begun = coming("ab", "abc")
-    cancelled = begun.change(without(begun.next_members, "c"))
+    cancelled = begun.change(without_members(begun.next_members, "c"))
     assert cancelled == Layout(3, 5, plain("ab"))
     leaving = coming("abc", "ab")
-    assert leaving.change(with_member(leaving.next_members, RingMember("c"))) == Layout(
+    assert leaving.change(with_host_members(leaving.next_members, RingMember("c"))) == Layout(
         3, 5, plain("abc")
     )
 
@@ -114,12 +114,12 @@ def test_a_removed_member_is_marked_until_it_is_out() -> None:
     assert removing is not None
     assert removing.removed == ("d",)
     assert removing.change(removing.next_members, removed="d") is None
-    joined = removing.change(with_member(removing.next_members, RingMember("e")))
+    joined = removing.change(with_host_members(removing.next_members, RingMember("e")))
     assert joined is not None
     assert joined.removed == ("d",)
     assert joined.switch_reads().removed == ("d",)
     assert joined.switch_reads().finish().removed == ()
-    kept = removing.change(with_member(removing.next_members, RingMember("d")))
+    kept = removing.change(with_host_members(removing.next_members, RingMember("d")))
     assert kept is not None
     assert kept.removed == ()
     joining = coming("ab", "abc")
@@ -133,14 +133,14 @@ def test_two_members_that_removed_each_other_have_separate_rings() -> None:
     theirs = before.change(plain("b"), removed="a")
     assert mine is not None
     assert theirs is not None
-    assert mine.continues(before)
-    assert theirs.continues(before)
+    assert mine.descends_from(before)
+    assert theirs.descends_from(before)
     assert (mine.stage, mine.members, mine.removed) == ("steady", plain("a"), ())
     joined = mine.change(plain("ac"))
     assert joined is not None
     for layout in (mine, joined, joined.switch_reads()):
-        assert not layout.continues(theirs)
-        assert not theirs.continues(layout)
+        assert not layout.descends_from(theirs)
+        assert not theirs.descends_from(layout)
         assert layout.shared_key == before.shared_key
     by_most = steady("abc").change(plain("ab"), removed="c")
     assert by_most is not None
@@ -161,10 +161,10 @@ def test_a_change_without_effect_makes_no_layout() -> None:
     first = steady("abc")
     assert first.change(plain("cba")) is None
     assert coming("ab", "abc").change(plain("cab")) is None
-    heavier = first.change(with_member(first.members, RingMember("b", "", 2.0)))
+    heavier = first.change(with_host_members(first.members, RingMember("b", "", 2.0)))
     assert heavier is not None
     assert [m.weight for m in heavier.next_members] == [1.0, 2.0, 1.0]
-    moved = first.change(with_member(first.members, RingMember("b", "z2")))
+    moved = first.change(with_host_members(first.members, RingMember("b", "z2")))
     assert moved is not None
     assert moved.names() == ("a", "b", "c")
 
@@ -179,7 +179,7 @@ def test_a_member_has_a_role_at_each_stage() -> None:
         ["leaving", "active", "active", "joining"],
         ["joining", "active", "active", "joining"],
     ]
-    assert [[layout.knows(name) for name in "abcx"] for layout in later] == [
+    assert [[layout.has_member(name) for name in "abcx"] for layout in later] == [
         [True, True, True, False],
         [True, True, True, False],
         [False, True, True, False],
@@ -270,7 +270,7 @@ def after(layout: Layout, rng: Random, least: int = 1) -> Layout:
 
 
 def history(rng: Random, length: int) -> list[Layout]:
-    layouts = [NONE.found_cluster(some_members(rng), 5)]
+    layouts = [NONE.bootstrap(some_members(rng), 5)]
     while len(layouts) < length:
         layouts.append(after(layouts[-1], rng))
     return layouts
@@ -311,7 +311,7 @@ class Store:
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
-        self.layouts = [NONE.found_cluster(some_members(rng, COPIES), 5)]
+        self.layouts = [NONE.bootstrap(some_members(rng, COPIES), 5)]
         self.held: dict[tuple[int, str], set[int]] = {}
         self.acknowledged: list[tuple[int, int]] = []
 
@@ -408,10 +408,12 @@ def test_reads_miss_writes_if_new_owners_copy_nothing() -> None:
 @given(st.sampled_from(NAMES), st.sampled_from(NAMES))
 def test_members_are_added_and_removed_by_name(name: str, other: str) -> None:
     members = plain("abc")
-    assert without(with_member(members, RingMember(name, "z")), name) == without(members, name)
-    assert [m for m in with_member(members, RingMember(name, "z")) if m.name == name] == [
+    assert without_members(
+        with_host_members(members, RingMember(name, "z")), name
+    ) == without_members(members, name)
+    assert [m for m in with_host_members(members, RingMember(name, "z")) if m.name == name] == [
         RingMember(name, "z")
     ]
     assume(other != name)
     kept = [m for m in members if m.name == other]
-    assert [m for m in with_member(members, RingMember(name)) if m.name == other] == kept
+    assert [m for m in with_host_members(members, RingMember(name)) if m.name == other] == kept

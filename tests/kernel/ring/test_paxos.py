@@ -15,14 +15,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.kernel.ring.layout.layout import NONE, Layout, with_member, without
+from dynamo.kernel.ring.layout.layout import NONE, Layout, with_host_members, without_members
 from dynamo.kernel.ring.layout.paxos import (
     NO_BALLOT,
     AcceptorState,
     Ballot,
     LayoutProposal,
     acceptors,
-    given_up,
+    exempt_acceptors,
     next_ballot,
 )
 from dynamo.kernel.ring.ring import RingMember
@@ -33,18 +33,18 @@ seeds = st.integers(0, 2**32)
 
 
 def layout_of(names: Iterable[str]) -> Layout:
-    return NONE.found_cluster([RingMember(name) for name in names], 7)
+    return NONE.bootstrap([RingMember(name) for name in names], 7)
 
 
 def joined_by(base: Layout, name: str) -> Layout:
     """Return the layout by which a new node starts to join."""
-    changed = base.change(with_member(base.next_members, RingMember(name)))
+    changed = base.change(with_host_members(base.next_members, RingMember(name)))
     assert changed is not None
     return changed
 
 
 def left_by(base: Layout, name: str) -> Layout:
-    changed = base.change(without(base.next_members, name))
+    changed = base.change(without_members(base.next_members, name))
     assert changed is not None
     return changed
 
@@ -148,7 +148,7 @@ class Congress:
             self._heard(message, *message.answer)
 
     def _vote(self, message: Message) -> None:
-        was = self.disks[message.acceptor].about(self.version)
+        was = self.disks[message.acceptor].for_version(self.version)
         if message.op == "prepare":
             new = was.prepare(message.ballot)
         else:
@@ -177,9 +177,9 @@ class Congress:
             proposer.seen = max(proposer.seen, promise.promised)
         elif message.op == "prepare":
             proposal.add_promise(message.acceptor, promise, forgot=forgot)
-            if proposal.is_free:
+            if proposal.can_use_own_value:
                 self._end_first_phase(proposer)
-            elif proposal.heard:
+            elif proposal.has_promise_quorum:
                 self.wires.append(attrs.evolve(message, answer=None, ends_wait=True))
         else:
             proposal.add_accept(message.acceptor, forgot=forgot)
@@ -380,13 +380,15 @@ def test_a_late_promise_does_not_change_the_proposed_value() -> None:
 def test_a_removed_member_that_is_down_need_not_vote() -> None:
     """If members forgot their votes, all others must vote. A majority is needed in any case."""
     base = layout_of("abc")
-    mine, names = base.change(without(base.members, "c"), removed="c"), frozenset("abc")
+    mine, names = base.change(without_members(base.members, "c"), removed="c"), frozenset("abc")
     assert mine is not None
-    gone = given_up(mine, names, lambda name: name != "c")
+    gone = exempt_acceptors(mine, names, lambda name: name != "c")
     assert gone == {"c"}
-    assert given_up(mine, names, lambda name: name != "b") == frozenset(), "b stays"
+    assert exempt_acceptors(mine, names, lambda name: name != "b") == frozenset(), "b stays"
     left = left_by(base, "c")
-    assert given_up(left, names, lambda name: name != "c") == frozenset(), "c may be back soon"
+    assert exempt_acceptors(left, names, lambda name: name != "c") == frozenset(), (
+        "c may be back soon"
+    )
     for left_out, decided in ((gone, True), (frozenset[str](), False)):
         proposal = LayoutProposal(base.version + 1, (2, "a"), mine, names, 2, left_out)
         proposal.add_accept("a")
@@ -426,8 +428,8 @@ def test_an_acceptor_rejects_ballots_below_its_promise() -> None:
 
 def test_a_promise_is_valid_for_one_version_only() -> None:
     said = AcceptorState(2, (9, "n1"), (9, "n1"), layout_of("a"))
-    assert said.about(2) is said
-    assert said.about(3) == AcceptorState(3)
+    assert said.for_version(2) is said
+    assert said.for_version(3) == AcceptorState(3)
 
 
 def test_a_proposer_adopts_the_accepted_value_of_the_highest_ballot() -> None:
@@ -439,9 +441,9 @@ def test_a_proposer_adopts_the_accepted_value_of_the_highest_ballot() -> None:
     proposal = LayoutProposal(2, (9, "n1"), mine, names, 2)
     proposal.add_promise("n1", AcceptorState(2, (9, "n1"), (2, "n2"), low))
     proposal.add_promise("stranger", AcceptorState(2, (9, "n1"), (8, "n9"), high))
-    assert not proposal.heard
+    assert not proposal.has_promise_quorum
     proposal.add_promise("n2", AcceptorState(2, (9, "n1"), (3, "n1"), high))
-    assert proposal.heard
+    assert proposal.has_promise_quorum
     assert proposal.choose() == high
     proposal.add_promise("n3", AcceptorState(2, (9, "n1"), (4, "n1"), low))
     assert proposal.value_to_accept == high
@@ -483,8 +485,8 @@ def test_a_value_is_dropped_if_too_few_can_have_accepted_it(
         accepted = ((1, "t"), theirs) if name == "a" else (NO_BALLOT, None)
         state = AcceptorState(version, (2, "m"), *accepted)
         proposal.add_promise(name, state, forgot=name in forgot)
-    assert proposal.heard
-    assert proposal.is_free is not kept
+    assert proposal.has_promise_quorum
+    assert proposal.can_use_own_value is not kept
     assert proposal.choose() == (theirs if kept else mine)
 
 

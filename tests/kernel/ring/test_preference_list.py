@@ -23,9 +23,9 @@ def test_every_owner_is_asked_or_replaced_or_reported_as_missed(
     assert found.owners == RANKING[:n]
     assert set(names) <= healthy
     assert len(set(names)) == len(names)
-    assert sorted([*stands_for, *found.missed]) == sorted(found.owners)
-    assert not set(found.more_fallbacks) & set(names)
-    assert set(found.more_fallbacks) <= healthy
+    assert sorted([*stands_for, *found.uncovered_owners]) == sorted(found.owners)
+    assert not set(found.spare_fallbacks) & set(names)
+    assert set(found.spare_fallbacks) <= healthy
     for target in found.targets:
         assert (target.name in found.owners) is (not target.fallback_for)
         assert target.fallback_for not in healthy
@@ -37,8 +37,8 @@ def test_a_sloppy_list_has_the_first_n_healthy_nodes(n: int, healthy: frozenset[
     found = make_preference_list(RANKING, n, healthy.__contains__, False)
     in_order = [name for name in RANKING if name in healthy]
     assert {t.name for t in found.targets} == set(in_order[:n])
-    assert len(found.missed) == max(0, n - len(in_order))
-    assert not (found.missed and found.more_fallbacks)
+    assert len(found.uncovered_owners) == max(0, n - len(in_order))
+    assert not (found.uncovered_owners and found.spare_fallbacks)
     assert [t.name for t in found.targets] == in_order[:n], "owners first, then in order"
 
 
@@ -46,7 +46,7 @@ def test_a_sloppy_list_has_the_first_n_healthy_nodes(n: int, healthy: frozenset[
 def test_a_strict_list_has_only_owners(n: int, healthy: frozenset[str]) -> None:
     found = make_preference_list(RANKING, n, healthy.__contains__, True)
     assert all(t.name in RANKING[:n] and not t.fallback_for for t in found.targets)
-    assert found.more_fallbacks == ()
+    assert found.spare_fallbacks == ()
 
 
 def test_a_target_is_found_by_name() -> None:

@@ -70,4 +70,4 @@ def test_rates_cover_the_last_seconds() -> None:
     assert progress.seconds_left is None, "there is no forecast yet"
     state.seconds_left = lambda: 85.0
     assert state.progress(40.0).seconds_left == 85.0
-    assert state.tenths() == 2
+    assert state.completed_tenths() == 2

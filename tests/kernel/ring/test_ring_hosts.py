@@ -9,14 +9,14 @@ from hypothesis import strategies as st
 
 from dynamo.kernel.hosts import divide_partitions, host_of, index_of, member_name
 from dynamo.kernel.ring.layout.change_plan import (
-    Rates,
+    ReceiveRates,
     RingChange,
+    estimate_change,
     members_after,
-    plan,
     refusal_reason,
 )
 from dynamo.kernel.ring.layout.data_requirements import pull_requirements
-from dynamo.kernel.ring.layout.layout import Layout, without
+from dynamo.kernel.ring.layout.layout import Layout, without_members
 from dynamo.kernel.ring.layout.paxos import acceptors
 from dynamo.kernel.ring.ring import Ring, RingMember
 
@@ -73,11 +73,13 @@ def test_ten_hosts_with_sixteen_processes_are_evenly_full() -> None:
 def test_a_new_process_copies_from_its_own_host_first() -> None:
     ring, wanted = Ring(members(a=1, b=1, c=1, d=1), 64, 3), members(a=1, b=1, c=3, d=1)
     needs = pull_requirements(
-        ring, Ring(wanted, 64, 3), "c/2", [3], removed=(), there=bool, taken=lambda pair: False
+        ring, Ring(wanted, 64, 3), "c/2", [3], removed=(), is_up=bool, is_pulled=lambda pair: False
     )
     firsts = {partition: source for partition, source, _ in reversed(needs.pairs)}
     assert set(firsts.values()) == {"c"}
-    made = plan(ring, wanted, alive=set("abcd"), held={}, rates=Rates(1, 1), limit=99)
+    made = estimate_change(
+        ring, wanted, alive=set("abcd"), usage={}, rates=ReceiveRates(1, 1), limit=99
+    )
     assert {(move.source, move.target) for move in made.moves} == {("c", "c/2"), ("c", "c/3")}
 
 
@@ -88,7 +90,7 @@ def test_a_host_has_one_vote() -> None:
 
 def test_any_process_of_two_hosts_can_remove_the_other_host() -> None:
     layout = Layout(1, 1, members(a=2, b=3))
-    alone = layout.change(without(layout.members, "b"), removed="b")
+    alone = layout.change(without_members(layout.members, "b"), removed="b")
     assert alone is not None
     assert (alone.stage, alone.names()) == ("steady", ("a", "a/2"))
     assert acceptors(layout, alone, "a/2") == (frozenset("a"), 1)

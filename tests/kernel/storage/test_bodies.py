@@ -25,7 +25,7 @@ from dynamo.kernel.storage.records.record_reader import CORRUPT_ROW
 from dynamo.kernel.storage.records.record_rows import load_owned
 from dynamo.kernel.storage.records.row_repair import RowRepair
 from dynamo.kernel.storage.row_codec import RECORD_ROWS, RowCodec
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from tests.support.disk import BUCKET_ID, DamageHeard, Disk, draft, now
 from tests.support.examples import examples
 
@@ -47,7 +47,7 @@ def test_a_long_body_has_a_row_of_its_own() -> None:
     assert version.stripped
     assert len(version.body) <= HEAD_BYTES_MAX
     assert disk.records.read(BUCKET_ID, KEY).versions[0].body == LONG
-    assert disk.records.read(BUCKET_ID, KEY, whole=False).versions[0].body == b""
+    assert disk.records.read(BUCKET_ID, KEY, with_body=False).versions[0].body == b""
 
 
 def test_a_replaced_or_deleted_body_is_gone() -> None:
@@ -76,11 +76,11 @@ def test_a_record_that_arrives_twice_is_stored_once() -> None:
     one, two = Disk(), Disk()
     record = one.put(KEY, draft("1", LONG))
     two.merge(KEY, record)
-    before = two.engine.number()
+    before = two.engine.commit_number()
     two.merge(KEY, record)
     assert two.records.read(BUCKET_ID, KEY) == record
     assert rows(two.engine) == rows(one.engine)
-    assert two.engine.number() - before <= 1
+    assert two.engine.commit_number() - before <= 1
 
 
 def test_a_damaged_or_missing_body_is_never_served() -> None:
@@ -97,7 +97,7 @@ def test_a_damaged_or_missing_body_is_never_served() -> None:
         disk.records.read(BUCKET_ID, KEY)
     assert disk.records.rows_to_send([(BUCKET_ID, KEY)], 1) == [CORRUPT_ROW]
     assert reports == [KEY]
-    assert disk.records.read(BUCKET_ID, KEY, whole=False).has_history()
+    assert disk.records.read(BUCKET_ID, KEY, with_body=False).has_history()
 
 
 @settings(max_examples=examples(200))
@@ -122,14 +122,14 @@ def test_only_a_corrupt_record_leaves_a_body_and_the_scrub_deletes_it() -> None:
     before = disk.read(kept)
     repair = RowRepair(disk.records)
     for key in (lost, kept):
-        disk.engine.tables["records"].set(row_keys.row(BUCKET_ID, key), b"\x04rotten")
-        assert now(repair.judge(BUCKET_ID, key))
+        disk.engine.tables["records"].set(row_keys.row_key(BUCKET_ID, key), b"\x04rotten")
+        assert now(repair.store_verdict(BUCKET_ID, key))
     places = list(disk.engine.view().keys(BODIES, b""))
-    now(repair.mend(BUCKET_ID, kept, before))
-    now(repair.mend(BUCKET_ID, lost, Record({"me": 2})))
+    now(repair.restore_record(BUCKET_ID, kept, before))
+    now(repair.restore_record(BUCKET_ID, lost, Record({"me": 2})))
     assert list(disk.engine.view().keys(BODIES, b"")) == places
     view = disk.engine.view()
-    assert [bodies.is_named(view, place) for place in places].count(False) == 1
+    assert [bodies.is_referenced(view, place) for place in places].count(False) == 1
     now(repair.delete_orphaned_bodies(places))
     assert disk.read(kept) == before
     assert len(rows(disk.engine)) == 1
@@ -150,7 +150,7 @@ def test_a_record_of_an_older_program_is_read_and_converted() -> None:
     """There, the body is in the record. It moves out with the next change of the record."""
     disk = Disk()
     record = one_version = Disk().put(KEY, draft("1", LONG))
-    row = row_keys.row(BUCKET_ID, KEY)
+    row = row_keys.row_key(BUCKET_ID, KEY)
     disk.engine.tables["records"].set(row, RECORD_ROWS["records"].encode(row, record))
     assert disk.read(KEY) == record
     sent = RECORD_ROWS["records"].encode(row, record)
@@ -165,7 +165,7 @@ def test_a_program_that_expects_bodies_in_records_takes_the_row_for_corrupt() ->
     """It then fetches the record from other nodes, instead of serving an empty file."""
     disk = Disk()
     disk.put(KEY, draft("1", LONG))
-    row = row_keys.row(BUCKET_ID, KEY)
+    row = row_keys.row_key(BUCKET_ID, KEY)
     data = disk.engine.tables["records"].values[row]
     with pytest.raises(Corrupt):
         RowCodec(Record, "records").decode(row, data)
@@ -184,7 +184,7 @@ def test_pages_of_freed_bodies_are_used_again(tmp_path: Path) -> None:
     """A store whose files are replaced again and again does not grow."""
     disk = Disk()
     engine = LmdbEngine(tmp_path, reserve_bytes=0)
-    disk.records.engine, disk.records.committer = engine, GroupCommitter(engine, run_here)
+    disk.records.engine, disk.records.committer = engine, GroupCommitter(engine, run_inline)
     sizes = []
     for turn in range(8):
         for first in range(0, 200, 20):

@@ -87,7 +87,7 @@ def test_a_table_knows_the_same_after_merges_a_restart_and_a_rebuild(seed, has_s
             for generation in range(1, state.generation + 2):
                 bucket_id = Bucket(state.name, generation).bucket_id
                 is_purged = generation <= state.deleted_generations and bucket_id not in stored
-                assert (bucket_id in table.gone) == is_purged
+                assert (bucket_id in table.purged) == is_purged
 
 
 def count_rows_read(action) -> int:
@@ -100,7 +100,7 @@ def test_start_memory_and_a_change_do_not_grow_with_the_history() -> None:
     def measure(jobs: int) -> tuple[int, int]:
         table = aged_table([LIVE, *job_tombstones(jobs)])
         assert table.states == {"live": LIVE}
-        assert not table.gone.uncleaned
+        assert not table.purged.uncleaned
         start = count_rows_read(lambda: open_table(table.engine))
         change = count_rows_read(lambda: (table.merge([LIVE.delete(2)]), table.digest()))
         return start, change
@@ -117,7 +117,7 @@ def test_a_stale_state_revives_nothing_after_a_restart() -> None:
     assert now(table.merge(stale)) == tombstones
     assert (table.states, access.keys, access.rights()) == ({}, {}, [])
     with pytest.raises(NoSuchBucket, match="ci-000000"):
-        table.refuse_deleted(tombstones[0].bucket_id)
+        table.require_not_deleted(tombstones[0].bucket_id)
 
 
 def test_the_grants_of_a_purged_bucket_leave_memory() -> None:
@@ -141,7 +141,7 @@ def test_the_index_is_rebuilt_only_after_an_older_release_has_used_the_store() -
     assert index.is_valid(engine, 5)
     plant(engine, [LIVE.delete(2)])
     upgraded = open_table(engine, incarnation=6)
-    assert (upgraded.states, upgraded.gone.get(LIVE.bucket_id)) == ({}, "live")
+    assert (upgraded.states, upgraded.purged.get(LIVE.bucket_id)) == ({}, "live")
 
 
 def test_the_cleanup_of_a_purged_bucket_survives_a_restart_and_then_ends() -> None:
@@ -149,11 +149,11 @@ def test_the_cleanup_of_a_purged_bucket_survives_a_restart_and_then_ends() -> No
     successor = LIVE.delete(2).create(3, 3, BucketProperties())
     table.merge([LIVE, successor])
     table = open_table(table.engine)
-    assert table.gone.uncleaned == {LIVE.bucket_id: "live"}
+    assert table.purged.uncleaned == {LIVE.bucket_id: "live"}
     assert table.expects_files(successor.bucket_id)
     now(table.end_cleanup(LIVE.bucket_id))
     assert not table.expects_files(successor.bucket_id)
-    assert not open_table(table.engine).gone.uncleaned
+    assert not open_table(table.engine).purged.uncleaned
 
 
 def test_an_undeleted_bucket_expects_no_files_so_its_tombstones_can_be_purged() -> None:
@@ -182,7 +182,7 @@ def test_a_corrupt_tombstone_changes_the_digest_until_a_peer_restores_it(restart
     table = open_table(table.engine) if restarts else table
     assert table.digest() == aged_table(tombstones[1:]).digest()
     table.merge(tombstones)
-    assert (table.digest(), table.damaged) == (healthy, set())
+    assert (table.digest(), table.damaged_names) == (healthy, set())
     assert open_table(table.engine).digest() == healthy
 
 
@@ -196,8 +196,8 @@ def test_no_corrupt_index_row_changes_what_a_table_knows() -> None:
         table.merge(changes)
         for each in (table, open_table(table.engine)):
             assert (each.states, each.digest()) == (healthy.states, healthy.digest())
-            assert LIVE.bucket_id in each.gone
-            assert states[1].bucket_id in each.gone
+            assert LIVE.bucket_id in each.purged
+            assert states[1].bucket_id in each.purged
 
 
 def test_a_committed_merge_takes_effect_without_a_read() -> None:
@@ -207,7 +207,7 @@ def test_a_committed_merge_takes_effect_without_a_read() -> None:
     reused = Bucket("reused", 2000)
     with patch.object(table.engine, "view", side_effect=StorageFault("The store is closed.")):
         now(table.merge([LIVE.delete(2), key.delete(2), reused]))
-    assert (table.states, table.gone.uncleaned) == ({}, {LIVE.bucket_id: "live"})
+    assert (table.states, table.purged.uncleaned) == ({}, {LIVE.bucket_id: "live"})
 
 
 def test_a_rescan_that_the_disk_refuses_is_repeated_and_peers_are_asked() -> None:

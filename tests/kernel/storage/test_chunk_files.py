@@ -15,9 +15,9 @@ from twisted.internet.task import Clock
 
 from dynamo.errors import Corrupt, StorageFull
 from dynamo.kernel.storage.disk import chunk_files, warm_chunks
-from dynamo.kernel.storage.disk.chunk_files import ATTRIBUTE, BLOCK_BYTES
+from dynamo.kernel.storage.disk.chunk_files import BLOCK_BYTES, CHECKSUMS_ATTRIBUTE
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from tests.support.disk import failing, now
 
 SIZE = 5 * BLOCK_BYTES + 123
@@ -35,7 +35,7 @@ class Shelf:
     """A store that may compress, with one chunk."""
 
     def __init__(self, path: Path, data: bytes) -> None:
-        self.chunks, self.digest = FileChunks(path, run_here), digest_of(data)
+        self.chunks, self.digest = FileChunks(path, run_inline), digest_of(data)
         self.chunks.before_compressing = lambda: succeed(None)
         now(self.chunks.count(self.digest[0]))
         now(self.chunks.write(self.digest, data))
@@ -52,7 +52,7 @@ class Shelf:
 @pytest.fixture
 def has_attributes(tmp_path: Path) -> None:
     try:
-        os.setxattr(tmp_path, ATTRIBUTE, b"")
+        os.setxattr(tmp_path, CHECKSUMS_ATTRIBUTE, b"")
     except (AttributeError, OSError):
         pytest.skip("This file system keeps no extended attributes.")
 
@@ -127,14 +127,14 @@ def test_file_stored_under_another_chunk_digest_is_not_served(tmp_path: Path, da
 def test_missing_or_wrong_checksums_are_regenerated(tmp_path: Path, found: bytes | None) -> None:
     """Files of earlier releases have none, and so have those that were copied without them."""
     shelf = Shelf(tmp_path, NOISE)
-    right = os.getxattr(shelf.file, ATTRIBUTE)
+    right = os.getxattr(shelf.file, CHECKSUMS_ATTRIBUTE)
     if found is None:
-        os.removexattr(shelf.file, ATTRIBUTE)
+        os.removexattr(shelf.file, CHECKSUMS_ATTRIBUTE)
         assert shelf.read() == NOISE
     else:
-        os.setxattr(shelf.file, ATTRIBUTE, found)
+        os.setxattr(shelf.file, CHECKSUMS_ATTRIBUTE, found)
         assert shelf.read(5, 9) == NOISE[5:9]
-    assert os.getxattr(shelf.file, ATTRIBUTE) == right
+    assert os.getxattr(shelf.file, CHECKSUMS_ATTRIBUTE) == right
     assert shelf.file.read_bytes() == NOISE, "earlier releases can read the file"
 
 
@@ -168,7 +168,7 @@ def test_a_chunk_is_compressed_if_that_saves_an_eighth(
 
 def test_a_compressed_chunk_stays_readable_and_in_place_without_the_setting(tmp_path: Path) -> None:
     shelf = Shelf(tmp_path, TEXT)
-    inode, later = shelf.file.stat().st_ino, FileChunks(tmp_path, run_here)
+    inode, later = shelf.file.stat().st_ino, FileChunks(tmp_path, run_inline)
     now(later.write(shelf.digest, TEXT))
     assert shelf.file.stat().st_ino == inode
     assert now(later.read(shelf.digest)) == TEXT
@@ -183,7 +183,7 @@ def test_a_client_may_store_the_file_of_a_compressed_chunk(tmp_path: Path) -> No
 
 
 def test_compression_waits_until_older_releases_are_barred(tmp_path: Path) -> None:
-    chunks, raised = FileChunks(tmp_path, run_here), Deferred[None]()
+    chunks, raised = FileChunks(tmp_path, run_inline), Deferred[None]()
     chunks.before_compressing = lambda: fail(StorageFull())
     now(chunks.write(digest_of(NOISE), NOISE))
     assert isinstance(failing(lambda: chunks.write(digest_of(TEXT), TEXT)), StorageFull)
@@ -205,7 +205,7 @@ def test_a_chunk_that_was_open_a_moment_ago_is_read_without_a_thread(
 
     def run(call: Callable[[], T], /) -> Deferred[T]:
         threaded.append(call)
-        return run_here(call)
+        return run_inline(call)
 
     def read_nowait(handle: int, room: bytearray, at: int) -> int:
         if not is_in_memory:

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.kernel.storage.records import chunk_pins
-from dynamo.kernel.storage.records.chunk_pins import IDLE_CHECKS_MAX, ChunkUses
+from dynamo.kernel.storage.records.chunk_pins import IDLE_CHECKS_MAX, ChunkPins
 
 DIGESTS = [b"a", b"b", b"c", b"d"]
 SOME = st.lists(st.sampled_from(DIGESTS), max_size=5)
@@ -26,7 +26,7 @@ STEPS = st.lists(
 @given(STEPS)
 def test_no_chunk_is_freed_while_it_is_in_use(steps: list[tuple[str, str, list[bytes]]]) -> None:
     """The events may come in any order. When all uses have ended, no chunk is kept."""
-    uses = ChunkUses()
+    uses = ChunkPins()
     uploads: set[tuple[str, bytes]] = set()
     for what, who, digests in steps:
         freed: list[bytes] = []
@@ -40,121 +40,121 @@ def test_no_chunk_is_freed_while_it_is_in_use(steps: list[tuple[str, str, list[b
             freed = uses.end_upload(digests, who.encode())
             uploads -= {(who, digest) for digest in digests}
         elif what == "store":
-            freed = uses.store(who.encode(), digests)
+            freed = uses.release_stored(who.encode(), digests)
             uploads -= {(who, digest) for digest in digests}
         else:
-            freed = uses.keep(digests)
-        assert not any(uses.is_used(digest) for digest in freed)
-        assert all(uses.is_used(digest) for _, digest in uploads)
+            freed = uses.retain_pinned(digests)
+        assert not any(uses.is_pinned(digest) for digest in freed)
+        assert all(uses.is_pinned(digest) for _, digest in uploads)
     uses.expire(1.0)
     for who in "xyz":
         uses.end_upload(DIGESTS, who.encode())
     assert len(uses) == 0
-    assert not any(uses.is_used(digest) for digest in DIGESTS)
+    assert not any(uses.is_pinned(digest) for digest in DIGESTS)
 
 
 def test_a_reader_that_is_not_renewed_expires() -> None:
-    uses = ChunkUses()
+    uses = ChunkPins()
     uses.renew_reader("x", [b"a", b"b"], 10.0)
-    assert uses.keep([b"a"]) == []
+    assert uses.retain_pinned([b"a"]) == []
     assert uses.expire(9.9) == []
     assert uses.expire(10.0) == [b"a"]
     assert not uses.may_expire
 
 
 def test_idle_upload_expires_and_an_active_one_does_not() -> None:
-    uses = ChunkUses()
+    uses = ChunkPins()
     uses.add_upload(b"a", b"dead")
     uses.add_upload(b"b", b"slow")
-    uses.keep([b"a", b"b"])
+    uses.retain_pinned([b"a", b"b"])
     freed = []
     for look in range(3 * IDLE_CHECKS_MAX):
         freed.append(uses.expire(1000.0 * look))
         uses.renew_upload(b"slow")
     assert freed.pop(IDLE_CHECKS_MAX) == [b"a"]
     assert not any(freed)
-    assert uses.is_used(b"b")
+    assert uses.is_pinned(b"b")
 
 
 def test_a_chunk_is_freed_when_its_reader_no_longer_needs_it() -> None:
-    uses = ChunkUses()
+    uses = ChunkPins()
     uses.renew_reader("x", [b"a", b"b"], 10.0)
-    uses.keep([b"a", b"b"])
+    uses.retain_pinned([b"a", b"b"])
     assert uses.renew_reader("x", [b"b"], 20.0) == [b"a"]
     assert uses.renew_reader("x", [], 0.0) == [b"b"]
 
 
 def test_slow_readers_cannot_fill_the_disk() -> None:
     """Above the limit, the oldest chunks are freed although a reader needs them."""
-    uses = ChunkUses(kept_max=2)
+    uses = ChunkPins(retained_max=2)
     uses.renew_reader("x", DIGESTS, 10.0)
-    assert uses.keep(DIGESTS[:3]) == [b"a"]
-    assert uses.keep(DIGESTS[3:]) == [b"b"]
-    assert (len(uses), uses.given_up) == (2, 2)
+    assert uses.retain_pinned(DIGESTS[:3]) == [b"a"]
+    assert uses.retain_pinned(DIGESTS[3:]) == [b"b"]
+    assert (len(uses), uses.freed_early) == (2, 2)
 
 
 def test_two_upload_attempts_pin_a_chunk_separately() -> None:
     """A client may retry while its first upload is being cleaned up. That must not free the chunks
     of the retry."""
-    uses = ChunkUses()
+    uses = ChunkPins()
     uses.add_upload(b"a", b"write 1")
     uses.add_upload(b"a", b"write 2")
     assert uses.end_upload([b"a"], b"write 1") == []
-    assert uses.is_used(b"a")
-    uses.keep([b"a"])
+    assert uses.is_pinned(b"a")
+    uses.retain_pinned([b"a"])
     assert uses.end_upload([b"a"], b"write 2") == [b"a"]
 
 
 def test_a_stored_version_ends_all_uploads_of_its_write_and_no_others() -> None:
     """Another file with the same chunk may come and go during an upload."""
-    uses = ChunkUses()
+    uses = ChunkPins()
     for upload in (b"write 1", b"write 2", b"other 1", b""):
         uses.add_upload(b"a", upload)
-    assert uses.store(b"write", [b"a"]) == []
-    assert uses.keep([b"a"]) == []
-    assert uses.store(b"other", [b"a"]) == [b"a"]
-    assert not uses.is_used(b"a")
+    assert uses.release_stored(b"write", [b"a"]) == []
+    assert uses.retain_pinned([b"a"]) == []
+    assert uses.release_stored(b"other", [b"a"]) == [b"a"]
+    assert not uses.is_pinned(b"a")
 
 
 def test_any_record_releases_the_pin_of_a_transferred_chunk() -> None:
-    uses = ChunkUses()
+    uses = ChunkPins()
     uses.add_upload(b"a")
-    assert uses.store(b"write", [b"a"]) == []
-    assert not uses.is_used(b"a")
+    assert uses.release_stored(b"write", [b"a"]) == []
+    assert not uses.is_pinned(b"a")
 
 
 def test_uploads_that_never_end_are_forgotten_one_after_another() -> None:
     """Their nodes have died. A chunk that others keep storing is not forgotten for that."""
-    uses = ChunkUses(uploads_max=3)
+    uses = ChunkPins(uploads_max=3)
     uses.add_upload(b"a", b"1")
     uses.add_upload(b"a", b"2")
     uses.add_upload(b"b", b"3")
-    uses.keep([b"a", b"b"])
+    uses.retain_pinned([b"a", b"b"])
     assert uses.add_upload(b"c", b"4") == []
-    assert uses.is_used(b"a")
+    assert uses.is_pinned(b"a")
     assert uses.add_upload(b"c", b"5") == [b"a"]
-    assert uses.is_used(b"b")
+    assert uses.is_pinned(b"b")
 
 
 def test_on_a_full_disk_only_uploads_that_are_not_renewed_expire() -> None:
-    uses, freed = ChunkUses(), list[bytes]()
+    uses, freed = ChunkPins(), list[bytes]()
     uses.add_upload(b"a", b"renewed")
     uses.add_upload(b"b", b"ended")
     for _ in range(10):
-        freed += uses.keep(uses.note_full()) + uses.expire(0.0)
+        freed += uses.retain_pinned(uses.handle_disk_full()) + uses.expire(0.0)
         uses.renew_upload(b"renewed")
-    assert (freed, uses.is_used(b"a")) == ([b"b"], True)
+    assert (freed, uses.is_pinned(b"a")) == ([b"b"], True)
 
 
 @pytest.mark.parametrize("is_full", [False, True])
 def test_abandoned_replication_expires_while_other_chunks_arrive(monkeypatch, is_full) -> None:
     hour = chunk_pins.ABANDONED_CHECKS
-    monkeypatch.setattr(chunk_pins, "COPIED_CHECKS", 2 * hour)
-    uses = ChunkUses(uploads_max=2)
+    monkeypatch.setattr(chunk_pins, "REPLICATION_PIN_CHECKS", 2 * hour)
+    uses = ChunkPins(uploads_max=2)
     uses.add_upload(b"evicted")
     uses.add_upload(b"abandoned")
     if is_full:
-        uses.keep(uses.note_full())
+        uses.retain_pinned(uses.handle_disk_full())
     freed = {}
     for check in range(1, 4 * hour):
         uses.add_upload(b"current")

@@ -19,7 +19,7 @@ from dynamo.kernel.storage.disk import bulk_sync
 from dynamo.kernel.storage.disk import chunks as chunks_module
 from dynamo.kernel.storage.disk import files as files_module
 from dynamo.kernel.storage.disk.chunks import Chunks, FileChunks, digest_of
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from dynamo.sim.world.disk_chunks import ChunkFiles, SimChunks
 from tests.support.memory_chunks import MemoryChunks
 from tests.support.prerequisites import require
@@ -40,7 +40,7 @@ class Fixture:
 
     def open(self) -> Chunks:
         if self.kind == "files":
-            return FileChunks(self.path, run_here)
+            return FileChunks(self.path, run_inline)
         if self.kind == "sim":
             return WaitingChunks(self.shelves, self.clock)
         return MemoryChunks(stored=self.stored)
@@ -49,7 +49,7 @@ class Fixture:
         if self.kind == "files":
             file_of(self.path, digest).write_bytes(data)
         elif self.kind == "sim":
-            self.shelves.rot(digest, data)
+            self.shelves.corrupt(digest, data)
         else:
             self.stored[digest] = data
 
@@ -79,7 +79,7 @@ def count_all(chunks: Chunks) -> list[bytes]:
     """Let the store count its chunks, as after a start. Return their digests."""
     for first in range(256):
         result(chunks.count(first))
-    return [digest for first in range(256) for digest in result(chunks.names(first))]
+    return [digest for first in range(256) for digest in result(chunks.list_digests(first))]
 
 
 def file_of(directory: Path, digest: bytes) -> Path:
@@ -111,7 +111,7 @@ def test_has_is_true_only_once_a_chunk_would_survive_a_power_cut(
 
     Otherwise a record of another client with the same bytes could name it, and outlive it.
     """
-    chunks, digest = FileChunks(tmp_path / "chunks", run_here), digest_of(WHOLE)
+    chunks, digest = FileChunks(tmp_path / "chunks", run_inline), digest_of(WHOLE)
     sync, seen, broken = bulk_sync._fsync, list[tuple[bool, bool]](), True
 
     def look(path: str) -> None:
@@ -130,15 +130,15 @@ def test_has_is_true_only_once_a_chunk_would_survive_a_power_cut(
     result(chunks.write(digest, WHOLE))
     assert seen == [(True, False), (True, False)]
     assert chunks.has(digest)
-    assert FileChunks(tmp_path / "chunks", run_here).has(digest)
+    assert FileChunks(tmp_path / "chunks", run_inline).has(digest)
 
 
 def test_a_start_syncs_the_chunks_that_a_killed_process_has_left(tmp_path, monkeypatch) -> None:
-    FileChunks(tmp_path, run_here)
+    FileChunks(tmp_path, run_inline)
     path, synced = file_of(tmp_path, digest_of(WHOLE)), []
     path.write_bytes(WHOLE)
     monkeypatch.setattr(bulk_sync, "_fsync", synced.append)
-    assert FileChunks(tmp_path, run_here).has(digest_of(WHOLE))
+    assert FileChunks(tmp_path, run_inline).has(digest_of(WHOLE))
     assert synced == [str(path.parent)]
 
 
@@ -200,7 +200,7 @@ def test_reading_a_corrupt_chunk_removes_it_from_the_store(
     with pytest.raises(Corrupt):
         result(chunks.read(digest))
     assert not chunks.has(digest)
-    assert result(chunks.names(digest[0])) == []
+    assert result(chunks.list_digests(digest[0])) == []
     assert chunks.bytes_used() == 0
     with pytest.raises(Corrupt):
         result(chunks.read(digest))
@@ -213,7 +213,7 @@ def test_names_lists_the_chunks_with_a_first_byte_in_order(fixture: Fixture) -> 
     """Each chunk is listed once. Deleted chunks are not listed."""
     digests = sorted(store(fixture.chunks, b"%d" % number) for number in range(600))
     fixture.chunks.delete(digests.pop())
-    found = [result(fixture.chunks.names(first)) for first in range(256)]
+    found = [result(fixture.chunks.list_digests(first)) for first in range(256)]
     assert [name for names in found for name in names] == digests
     assert all(name[0] == first for first, names in enumerate(found) for name in names)
 
@@ -244,25 +244,25 @@ def test_startup_removes_only_unfinished_chunk_files(tmp_path: Path) -> None:
 
     A file that is no chunk may belong to somebody else.
     """
-    chunks = FileChunks(tmp_path, run_here)
+    chunks = FileChunks(tmp_path, run_inline)
     digest = store(chunks, b"kept")
     (tmp_path / "tmp" / "half.0").write_bytes(b"ke")
     (tmp_path / digest.hex()[:2] / "notes.txt").write_bytes(b"not ours")
 
-    assert count_all(FileChunks(tmp_path, run_here)) == [digest]
+    assert count_all(FileChunks(tmp_path, run_inline)) == [digest]
 
     assert files_in(tmp_path) == sorted([digest.hex(), "notes.txt"])
 
 
 def test_all_corrupt_chunk_files_are_kept_in_quarantine(tmp_path: Path) -> None:
     """An operator can look at them there, also after restarts."""
-    chunks = FileChunks(tmp_path, run_here)
+    chunks = FileChunks(tmp_path, run_inline)
     for number in range(70):
         digest = store(chunks, b"%d" % number)
         file_of(tmp_path, digest).write_bytes(b"damaged")
         with pytest.raises(Corrupt):
             result(chunks.read(digest))
-    assert count_all(FileChunks(tmp_path, run_here)) == []
+    assert count_all(FileChunks(tmp_path, run_inline)) == []
     kept = list((tmp_path / "quarantine").iterdir())
     assert len(kept) == 70
     assert {path.read_bytes() for path in kept} == {b"damaged"}
@@ -273,11 +273,11 @@ def test_chunk_file_repaired_during_a_read_is_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A writer replaces the corrupt bytes between the first read and the lock."""
-    chunks = FileChunks(tmp_path, run_here)
+    chunks = FileChunks(tmp_path, run_inline)
     digest = store(chunks, b"right")
     file_of(tmp_path, digest).write_bytes(b"wrong")
     looks: list[bytes] = []
-    real = chunks_module.verify
+    real = chunks_module.verify_digest
 
     def look(digest: bytes, data: bytes) -> bytes:
         if not looks:
@@ -285,7 +285,7 @@ def test_chunk_file_repaired_during_a_read_is_kept(
         looks.append(data)
         return real(digest, data)
 
-    monkeypatch.setattr(chunks_module, "verify", look)
+    monkeypatch.setattr(chunks_module, "verify_digest", look)
     assert result(chunks.read(digest)) == b"right"
     assert len(looks) == 2
     assert chunks.has(digest)
@@ -299,7 +299,7 @@ def test_chunk_file_is_lost_only_on_a_disk_read_error(
 
     EMFILE means that this process has too many open files, so the chunk may be fine.
     """
-    chunks = FileChunks(tmp_path, run_here)
+    chunks = FileChunks(tmp_path, run_inline)
     digest = store(chunks, b"data")
 
     def refuse(*args: Any, **more: Any) -> Any:
@@ -318,7 +318,7 @@ def test_write_to_a_full_disk_leaves_no_chunk_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The sync reports that there is no room. The same write works once there is room again."""
-    chunks = FileChunks(tmp_path, run_here)
+    chunks = FileChunks(tmp_path, run_inline)
     count_all(chunks)
 
     def full(handle: int) -> None:
@@ -337,7 +337,7 @@ def test_chunk_files_do_not_use_the_reserve(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A chunk that would use the reserve is refused before a byte is written."""
-    chunks = FileChunks(tmp_path, run_here, reserve_bytes=1000)
+    chunks = FileChunks(tmp_path, run_inline, reserve_bytes=1000)
     count_all(chunks)
     for free, fits in ((1099, False), (1100, True)):
         monkeypatch.setattr(chunks_module, "bytes_free", lambda path, free=free: free)
@@ -360,7 +360,7 @@ def test_files_work_on_file_systems_without_direct_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The data is then written through the cache of the file system."""
-    chunks = FileChunks(tmp_path, run_here)
+    chunks = FileChunks(tmp_path, run_inline)
     refused: list[str] = []
     real_open = os.open
 
@@ -378,7 +378,7 @@ def test_files_work_on_file_systems_without_direct_writes(
 
 def test_write_replaces_an_unfinished_chunk_file_of_the_same_name(tmp_path: Path) -> None:
     """A clean-up job may have put it back."""
-    chunks = FileChunks(tmp_path, run_here)
+    chunks = FileChunks(tmp_path, run_inline)
     digest = digest_of(b"data")
     (tmp_path / "tmp" / f"{digest.hex()}.0").write_bytes(b"longer than the data was")
     assert result(chunks.read(store(chunks, b"data"))) == b"data"
@@ -411,7 +411,7 @@ def test_chunk_write_syncs_data_then_renames_then_syncs_the_directory(
 
     Writing the same chunk again costs no sync. A new process syncs its directory at the start.
     """
-    chunks = FileChunks(tmp_path, run_here)
+    chunks = FileChunks(tmp_path, run_inline)
     seen = Syscalls(monkeypatch)
     name = store(chunks, b"data").hex()
     assert seen.calls == [f"fsync {name}.0", f"rename to {name}", f"fsync {name[:2]}"]
@@ -420,7 +420,7 @@ def test_chunk_write_syncs_data_then_renames_then_syncs_the_directory(
     store(chunks, b"data")
     assert seen.calls == []
 
-    again = FileChunks(tmp_path, run_here)
+    again = FileChunks(tmp_path, run_inline)
     assert seen.calls[-1] == f"fsync {name[:2]}"
     seen.calls.clear()
     store(again, b"data")
@@ -431,7 +431,7 @@ def test_chunk_file_operations_are_thread_safe(tmp_path: Path) -> None:
     """Every answer is one of those promised. The count of bytes is right in the end, although it
     began meanwhile."""
     blobs = [bytes([number]) * 5000 for number in range(4)]
-    chunks = FileChunks(tmp_path, run_here)
+    chunks = FileChunks(tmp_path, run_inline)
 
     def work(seed: int) -> None:
         for turn in range(60):

@@ -18,7 +18,7 @@ from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from dynamo.errors import PeerUnreachable
-from dynamo.kernel.membership.duplicate_node import TIED_S, has_to_yield, must_yield
+from dynamo.kernel.membership.duplicate_node import TIED_S, check_for_clone, must_yield
 from dynamo.kernel.storage.directory.identity import detect_copied_directory
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import actor_epochs
@@ -66,7 +66,7 @@ def test_exactly_one_of_two_duplicate_nodes_stops(one: float, other: float, swap
 
 
 def is_yielding(mine: NodeInfo, there: Any) -> bool:
-    asked = has_to_yield(Mock(info=lambda: mine), there, "old:1")
+    asked = check_for_clone(Mock(info=lambda: mine), there, "old:1")
     return SynchronousTestCase().successResultOf(asked)
 
 
@@ -126,4 +126,4 @@ def test_a_copy_of_a_node_that_is_alone_finds_it_through_its_seed() -> None:
     cluster.pass_time(30)
     assert original.view.joined
     assert not copy.view.joined
-    assert "belongs to another node at 10.0.0.1:7000" in copy.view.why_not_joined()
+    assert "belongs to another node at 10.0.0.1:7000" in copy.view.not_joined_reason()

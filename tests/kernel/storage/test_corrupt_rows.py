@@ -15,9 +15,9 @@ from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records import actor_epochs, bucket_sizes, row_keys
 from dynamo.kernel.storage.records.hints import HintStore, repair_hints
-from dynamo.kernel.storage.records.purge import forget_bucket
+from dynamo.kernel.storage.records.purge import purge_bucket_records
 from dynamo.kernel.storage.records.recount import Recount, needs_recount
-from dynamo.kernel.storage.records.row_repair import RowRepair, scrub_position
+from dynamo.kernel.storage.records.row_repair import RowRepair, read_scrub_position
 from dynamo.kernel.storage.records.verdicts import UNRECOVERABLE
 from dynamo.kernel.storage.row_codec import ScrubPosition
 from dynamo.kernel.storage.state.node_state import NodeState
@@ -41,7 +41,7 @@ def damage(disk: Disk, table: str, row: bytes, at: int = -1) -> None:
 
 
 def break_record(disk: Disk, key: bytes, table: str = "records", at: int = -1) -> None:
-    damage(disk, table, row_keys.row(BUCKET_ID, key), at)
+    damage(disk, table, row_keys.row_key(BUCKET_ID, key), at)
 
 
 def heard(disk: Disk) -> list[Any]:
@@ -50,11 +50,11 @@ def heard(disk: Disk) -> list[Any]:
 
 
 def judge(disk: Disk, key: bytes) -> bool:
-    return now(RowRepair(disk.records).judge(BUCKET_ID, key))
+    return now(RowRepair(disk.records).store_verdict(BUCKET_ID, key))
 
 
 def mend(disk: Disk, key: bytes, known: Record) -> None:
-    now(RowRepair(disk.records).mend(BUCKET_ID, key, known))
+    now(RowRepair(disk.records).restore_record(BUCKET_ID, key, known))
 
 
 def signs_as(disk: Disk) -> str:
@@ -205,7 +205,7 @@ def test_a_corrupt_record_without_other_owners_can_be_overwritten() -> None:
         disk.put(key, draft("1"))
         break_record(disk, key)
         judge(disk, key)
-        now(RowRepair(disk.records).judge(BUCKET_ID, key, UNRECOVERABLE))
+        now(RowRepair(disk.records).store_verdict(BUCKET_ID, key, UNRECOVERABLE))
         with pytest.raises(Corrupt):
             disk.read(key)
     assert [v.etag for v in disk.put(b"k", draft("2")).versions] == ["2"]
@@ -261,7 +261,7 @@ def test_a_record_that_was_corrupt_in_a_rebuild_of_the_store_counts_after_its_re
     judge(disk, b"k")
 
     def count_without_it(txn, effects) -> None:
-        txn.delete("meta", actor_epochs.DOUBTFUL)
+        txn.delete("meta", actor_epochs.RECOUNT_REQUEST)
         effects.sizes[BUCKET_ID] = bucket_sizes.BucketSize(-1, 0, -5)
 
     now(disk.records.submit(count_without_it, frees_space=True))
@@ -297,7 +297,7 @@ def test_a_recount_is_right_although_records_change_meanwhile(
         pass
     for change in changes[before:]:
         write(change)
-    now(disk.records.submit(recount.correct, frees_space=True))
+    now(disk.records.submit(recount.apply_corrections, frees_space=True))
     used = [digest for number in range(6) for digest in disk.read(b"%d" % number).chunk_digests()]
     assert disk.references(*chunks) == [used.count(chunk) for chunk in chunks]
     assert disk.records.totals() == (6, 6)
@@ -320,7 +320,7 @@ def test_a_deleted_bucket_is_freed_together_with_its_corrupt_records() -> None:
     break_record(disk, b"k")
     break_record(disk, b"l")
     judge(disk, b"l")
-    assert now(forget_bucket(disk.records, BUCKET_ID)) == 3
+    assert now(purge_bucket_records(disk.records, BUCKET_ID)) == 3
     assert disk.rows("records") == 0
 
 
@@ -330,9 +330,9 @@ def test_a_corrupt_hint_is_skipped_until_its_key_is_found() -> None:
     disk.hold("n2", b"k", record("1", "a"))
     (row,) = disk.engine.tables["hints"].values
     damage(disk, "hints", row)
-    assert disk.records.hints.batch(disk.engine.view(), "n2", b"", 10) == []
+    assert disk.records.hints.read_batch(disk.engine.view(), "n2", b"", 10) == []
     now(disk.records.submit(partial(repair_hints, {row: b"k"}), frees_space=True))
-    ((_, hint),) = disk.records.hints.batch(disk.engine.view(), "n2", b"", 10)
+    ((_, hint),) = disk.records.hints.read_batch(disk.engine.view(), "n2", b"", 10)
     assert hint.key == b"k"
     disk.drop("n2")
     assert disk.records.hints.counts == {}
@@ -344,7 +344,7 @@ def test_a_corrupt_hint_is_replaced_when_the_owner_misses_another_write() -> Non
     does not remove it."""
     disk = Disk()
     disk.hold("n2", b"k", record("1", "a"))
-    ((row, before),) = disk.records.hints.batch(disk.engine.view(), "n2", b"", 10)
+    ((row, before),) = disk.records.hints.read_batch(disk.engine.view(), "n2", b"", 10)
     damage(disk, "hints", row)
     disk.hold("n2", b"k", record("2", "b"))
     now(disk.records.drop_hints("n2", "me", [before]))
@@ -378,7 +378,7 @@ def test_a_node_with_a_corrupt_identity_does_not_start(fact: bytes) -> None:
     disk.drop("n2")
     again = identity(disk)
     again.load()
-    assert (again.actor, again.number, again.incarnation) == ("me", 5, 7)
+    assert (again.actor, again.directory_id, again.incarnation) == ("me", 5, 7)
     damage(disk, "meta", fact)
     with pytest.raises(Corrupt, match="identity"):
         identity(disk).load()
@@ -388,7 +388,7 @@ def test_a_node_starts_if_its_remembered_members_are_corrupt() -> None:
     """It then asks its seeds."""
     disk = Disk()
     now(identity(disk).save("me", "demo/64"))
-    now(identity(disk).save_remembered([]))
+    now(identity(disk).save_members([]))
     damage(disk, "meta", b"remembered")
     again = identity(disk)
     again.load()
@@ -427,11 +427,11 @@ def test_a_bucket_that_becomes_corrupt_at_run_time_is_rewritten_from_memory() ->
 def test_the_position_of_the_scrub_survives_a_restart() -> None:
     """If the stored position is corrupt, the scrub starts again from the beginning."""
     disk = Disk()
-    assert scrub_position(disk.engine.view()) == ScrubPosition()
+    assert read_scrub_position(disk.engine.view()) == ScrubPosition()
     now(RowRepair(disk.records).store_scrub_position(ScrubPosition(2, BUCKET_ID, b"k"), b""))
-    assert scrub_position(Disk(disk).engine.view()) == ScrubPosition(2, BUCKET_ID, b"k")
+    assert read_scrub_position(Disk(disk).engine.view()) == ScrubPosition(2, BUCKET_ID, b"k")
     damage(disk, "meta", b"scrubbing")
-    assert scrub_position(disk.engine.view()) == ScrubPosition()
+    assert read_scrub_position(disk.engine.view()) == ScrubPosition()
 
 
 STEPS = st.lists(
@@ -467,7 +467,7 @@ def test_corruption_never_repeats_a_dot_and_never_loses_an_accepted_write(steps:
                 disk.drop("n2")
             elif kind == "break":
                 table = "records" if number % 2 else "held"
-                if row_keys.row(BUCKET_ID, key) in disk.engine.tables[table].values:
+                if row_keys.row_key(BUCKET_ID, key) in disk.engine.tables[table].values:
                     break_record(disk, key, table)
             elif kind == "set aside":
                 judge(disk, key)
@@ -489,8 +489,8 @@ def test_chunk_with_a_lost_reference_count_is_not_swept() -> None:
     disk.put(b"k", draft("1", b"", needed))
     disk.engine.tables["refs"].set(needed, None)
     again = Disk(disk)
-    again.chunks.is_doubted = True
+    again.chunks.needs_audit = True
     assert again.sweep() == 0
-    again.chunks.is_doubted = False
+    again.chunks.needs_audit = False
     assert again.sweep() == 1
     assert (again.chunks.has(needed), again.chunks.has(left_over)) == (True, False)

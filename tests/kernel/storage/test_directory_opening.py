@@ -21,7 +21,7 @@ from dynamo.kernel.storage.disk.disk import LocalDisk
 from dynamo.kernel.storage.salvage import inspection
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import NodeState
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from tests.support.damage import overwrite, page_with
 from tests.support.disk import BUCKET_ID, build_records, draft, now
 
@@ -42,7 +42,7 @@ def running(where: Path, name: str = "n1") -> Iterator[LocalDisk]:
     try:
         yield disk
     finally:
-        disk.chunks.is_doubted = False
+        disk.chunks.needs_audit = False
         disk.engine.close()
         now(disk.stop())
 
@@ -50,7 +50,7 @@ def running(where: Path, name: str = "n1") -> Iterator[LocalDisk]:
 def store_file(where: Path, name: str = "n1", chunk: bytes = CHUNK) -> Path:
     with running(where, name) as disk:
         config = config_of(where, name)
-        records = build_records(disk.engine, FileChunks(where / "chunks", run_here))
+        records = build_records(disk.engine, FileChunks(where / "chunks", run_inline))
         cluster = f"{config.cluster.name}/{config.cluster.partitions}"
         now(NodeState(disk.engine, records.committer).save(name, cluster))
         now(records.chunks.write(digest_of(chunk), chunk))
@@ -104,7 +104,7 @@ def test_suspect_directory_is_rejected_unchanged_until_loss_is_accepted(
     assert files_of(where) == before
     (where / "accept_loss").touch()
     with running(where) as disk:
-        assert disk.chunks.is_doubted
+        assert disk.chunks.needs_audit
     assert not (where / "accept_loss").exists()
     assert {path for path in before if "chunks" in path.parts} <= set(files_of(where))
 
@@ -125,14 +125,14 @@ def test_another_name_is_rejected_even_if_the_store_is_empty(where: Path) -> Non
 def test_only_the_store_that_has_last_used_the_chunks_is_trusted(where: Path) -> None:
     data = where / "store" / "data.mdb"
     with running(where) as disk:
-        assert not disk.chunks.is_doubted
+        assert not disk.chunks.needs_audit
         older = data.read_bytes()
         disk.engine.commit([lambda txn: txn.put("meta", b"later", b"")])
     newer = data.read_bytes()
     for state in (older, newer):
         data.write_bytes(state)
         with running(where) as disk:
-            assert disk.chunks.is_doubted
+            assert disk.chunks.needs_audit
 
 
 @pytest.mark.parametrize("content", [None, b"", b"garbage" * 3000])
@@ -144,9 +144,9 @@ def test_a_store_that_is_gone_or_garbage_is_replaced_and_the_chunks_stay(
     if content is not None:
         data.write_bytes(content)
     with running(where) as disk:
-        assert disk.chunks.is_doubted
+        assert disk.chunks.needs_audit
         assert disk.chunks.has(digest_of(CHUNK))
-        (aside,) = disk.health.set_aside.stores
+        (aside,) = disk.health.quarantined.stores
         assert aside.is_loss
     assert files_of(Path(aside.folder)).get(Path(aside.folder, "data.mdb")) == content
 
@@ -167,7 +167,7 @@ def test_lock_file_state_is_irrelevant(
 def test_large_store_is_fully_read_only_if_corruption_is_suspected(
     where: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(inspection, "SMALL_BYTES", 0)
+    monkeypatch.setattr(inspection, "SMALL_FILE_BYTES", 0)
     data = where / "store" / "data.mdb"
     with running(where) as disk:
         rows = [(b"%03d" % n, b"value %03d " % n * 100) for n in range(50)]
@@ -175,17 +175,17 @@ def test_large_store_is_fully_read_only_if_corruption_is_suspected(
     for at in page_with(data, b"value 040"):
         overwrite(data, at, bytes(100))
     with running(where) as disk:
-        assert not disk.health.set_aside.stores
+        assert not disk.health.quarantined.stores
     request_integrity_check(where)
     with running(where) as disk:
-        assert disk.health.set_aside.stores
+        assert disk.health.quarantined.stores
 
 
 @pytest.mark.parametrize("other", ["n1/2", "n2"])
 def test_only_another_host_can_compensate_for_missing_chunks(where: Path, other: str) -> None:
     layout = Layout(1, 1, (RingMember("n1"), RingMember(other)))
     with running(where) as disk:
-        committer = build_records(disk.engine, FileChunks(where / "chunks", run_here)).committer
+        committer = build_records(disk.engine, FileChunks(where / "chunks", run_inline)).committer
         now(LayoutStore(disk.engine, committer, NodeState(disk.engine, committer)).adopt(layout))
     shutil.rmtree(where / "chunks")
     refusal = pytest.raises(DynamoError, match="is empty or missing")

@@ -117,10 +117,10 @@ def test_a_value_is_in_memory_after_a_read_that_was_begun_before(engine: Engine)
     """`load` waits for the disk, so there is nothing left to begin."""
     value = b"v" * 10_000
     engine.commit([put(b"a", value), put(b"b", value)])
-    number = engine.begin_read("records", b"a")
+    number = engine.prefetch_value("records", b"a")
     engine.load("records", b"a")
-    assert engine.begin_read("records", b"a") == 0
-    assert engine.has_read(number)
+    assert engine.prefetch_value("records", b"a") == 0
+    assert engine.poll_prefetch(number)
     assert engine.view().get("records", b"a") == value
 
 
@@ -131,11 +131,11 @@ def test_the_whole_index_can_be_touched_in_parts(engine: Engine) -> None:
     start, pages = b"", 0
     while True:
         found = engine.touch_index("records", start, 3)
-        assert found.missing <= found.pages <= 3
+        assert found.uncached_pages <= found.pages <= 3
         start, pages = found.stop, pages + found.pages
         if not start:
             break
-    assert pages == engine.pages("records")
+    assert pages == engine.count_pages("records")
 
 
 def test_scan_returns_keys_in_byte_order_within_its_bounds(engine: Engine) -> None:
@@ -334,21 +334,21 @@ def test_a_commit_that_only_reads_returns_the_results(engine: Engine) -> None:
 
 
 def test_the_number_of_the_last_commit_grows_with_each_commit(engine: Engine) -> None:
-    before = engine.number()
+    before = engine.commit_number()
     engine.commit([put(b"a", b"1")])
-    first = engine.number()
+    first = engine.commit_number()
     engine.commit([put(b"a", b"2"), put(b"b", b"2")])
-    assert before < first < engine.number()
+    assert before < first < engine.commit_number()
 
 
 def test_the_number_of_the_last_commit_survives_a_restart(tmp_path: Path) -> None:
     engine = LmdbEngine(tmp_path / "db")
     for value in (b"1", b"2", b"3"):
         engine.commit([put(b"a", value)])
-    number = engine.number()
+    number = engine.commit_number()
     engine.close()
     again = LmdbEngine(tmp_path / "db")
-    assert again.number() >= number
+    assert again.commit_number() >= number
     again.close()
 
 

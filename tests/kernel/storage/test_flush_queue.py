@@ -63,7 +63,7 @@ def test_small_writes_overtake_the_records_that_share_a_flush(store: Store) -> N
     store.threads.step()
     assert store.keys() == [b"1", b"2", b"3", b"4"]
     assert not store.threads.waiting
-    assert not store.records.flushes.last_turns
+    assert not store.records.flush_queue.last_turns
 
 
 def test_the_writes_of_one_key_keep_their_order(store: Store) -> None:
@@ -128,7 +128,7 @@ def test_a_batch_to_a_peer_that_needs_a_flush_delays_no_small_write(store, monke
 def test_a_ring_change_waits_for_a_record_whose_chunks_are_being_counted(
     store, monkeypatch
 ) -> None:
-    monkeypatch.setattr("dynamo.kernel.storage.records.chunk_references.AT_ONCE", 1)
+    monkeypatch.setattr("dynamo.kernel.storage.records.chunk_references.CHUNKS_PER_JOB", 1)
     store.records.preloader.run = store.threads
     store.merge_large()
     seen = store.keys_after_barrier()

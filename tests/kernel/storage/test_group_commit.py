@@ -13,11 +13,11 @@ from twisted.python.failure import Failure
 from dynamo.errors import NoSuchFile, NotReady, Overloaded, StorageFault
 from dynamo.kernel.storage.disk.engine import Job, Transaction
 from dynamo.kernel.storage.disk.group_commit import (
-    GATHER_EACH_S,
     GATHER_MAX_S,
+    GATHER_PER_WRITE_S,
     GroupCommitter,
 )
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.disk import Steps
 
@@ -252,7 +252,7 @@ def test_jobs_submitted_by_responses_share_one_commit() -> None:
 def test_a_synchronous_run_does_not_recurse() -> None:
     """A long chain of submissions does not use up the stack."""
     turn: list[Callable[[], None]] = []
-    committer = GroupCommitter(MemoryEngine(), run_here, call_soon=turn.append)
+    committer = GroupCommitter(MemoryEngine(), run_inline, call_soon=turn.append)
     done: list[int] = []
 
     def go_on(number: int) -> None:
@@ -338,10 +338,10 @@ def test_after_a_large_commit_the_next_one_waits_for_more_jobs() -> None:
     share it."""
     bench, clock = crowd()
     bench.submit(7)
-    clock.advance(GATHER_EACH_S)
+    clock.advance(GATHER_PER_WRITE_S)
     bench.submit(8)
     assert not bench.steps.waiting
-    clock.advance(3 * GATHER_EACH_S)
+    clock.advance(3 * GATHER_PER_WRITE_S)
     bench.steps.step()
     assert bench.engine.batches == [3, 2]
 
@@ -354,9 +354,9 @@ def test_a_job_with_many_writes_makes_the_next_commit_wait_longer() -> None:
     clock.advance(0)
     bench.steps.step()
     bench.submit(2)
-    clock.advance(3.9 * GATHER_EACH_S)
+    clock.advance(3.9 * GATHER_PER_WRITE_S)
     assert not bench.steps.waiting
-    clock.advance(0.2 * GATHER_EACH_S)
+    clock.advance(0.2 * GATHER_PER_WRITE_S)
     assert len(bench.steps.waiting) == 1
 
 
@@ -396,7 +396,7 @@ def test_close_commits_jobs_that_wait_for_others() -> None:
 
 
 def test_a_failing_settle_callback_stops_no_other_job():
-    committer = GroupCommitter(MemoryEngine(), run_here)
+    committer = GroupCommitter(MemoryEngine(), run_inline)
     results = []
     for divisor in (0, 1):
         job = committer.submit(lambda _, n=divisor: n, lambda n: 1 // n)

@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 
 from dynamo.errors import NotReady, StorageFault
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
-from dynamo.kernel.storage.disk.health import HANGS_S, DiskHealth
+from dynamo.kernel.storage.disk.health import HANG_TIMEOUT_S, DiskHealth
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.disk import now
 
@@ -31,10 +31,10 @@ class Threads:
 def test_calls_are_rejected_while_the_disk_hangs_even_after_cancellation() -> None:
     threads = Threads()
     run = threads.health.guard("chunks", threads.run, 2)
-    threads.clock.advance(HANGS_S)  # An idle disk does not hang.
+    threads.clock.advance(HANG_TIMEOUT_S)  # An idle disk does not hang.
     run(int).addErrback(lambda _: None).cancel()
     run(int)
-    threads.clock.advance(HANGS_S)
+    threads.clock.advance(HANG_TIMEOUT_S)
     with pytest.raises(NotReady):
         now(run(int))
     threads.calls[0].callback(None)
@@ -46,7 +46,7 @@ def test_one_long_call_leaves_the_other_threads_at_work() -> None:
     threads = Threads()
     run = threads.health.guard("chunks", threads.run, 2)
     run(int)
-    threads.clock.advance(HANGS_S)
+    threads.clock.advance(HANG_TIMEOUT_S)
     run(int)
     assert len(threads.calls) == 2
 
@@ -56,7 +56,7 @@ def test_jobs_are_rejected_while_a_commit_hangs() -> None:
     committer = GroupCommitter(
         MemoryEngine(),
         threads.health.watch("store", threads.run),
-        is_hanging=partial(threads.health.is_silent, "store", 60),
+        is_hanging=partial(threads.health.is_stalled, "store", 60),
     )
     committer.submit(lambda txn: 1)
     waiting = committer.submit(lambda txn: 2)

@@ -8,12 +8,12 @@ from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.storage.records.hints import COUNT_PREFIX, HintStore, target_id
 from dynamo.kernel.storage.records.record_rows import HELD, put_record
 from dynamo.kernel.storage.row_codec import Hint
-from dynamo.sim.world.memory_tables import Table
+from dynamo.sim.world.memory_tables import MemoryTable
 from tests.support.disk import BUCKET_ID, Disk, draft, now, record
 
 
 def hints(disk: Disk, target: str) -> list[Hint]:
-    return [h for _, h in disk.records.hints.batch(disk.engine.view(), target, b"", 1000)]
+    return [h for _, h in disk.records.hints.read_batch(disk.engine.view(), target, b"", 1000)]
 
 
 def drop(disk: Disk, target: str, delivered: list[Hint]) -> None:
@@ -109,7 +109,7 @@ def test_batches_contain_every_hint_for_a_member_once() -> None:
         disk.hold("n2", b"%02d" % i, record(str(i)))
         disk.hold("n3", b"x%02d" % i, record(str(i)))
     found, after = [], b""
-    while batch := disk.records.hints.batch(disk.engine.view(), "n2", after, 10):
+    while batch := disk.records.hints.read_batch(disk.engine.view(), "n2", after, 10):
         assert len(batch) <= 10
         found += [hint.key for _, hint in batch]
         after = batch[-1][0]
@@ -139,7 +139,7 @@ def test_a_start_does_not_count_the_hints_again() -> None:
     disk.hold("n2", b"k", record("1"))
     disk.hold("n3", b"k", record("1"))
     hints_table, meta = disk.engine.tables["hints"], disk.engine.tables["meta"]
-    hidden = disk.engine.tables["hints"] = Table()
+    hidden = disk.engine.tables["hints"] = MemoryTable()
     assert HintStore(disk.engine.view()).counts == {"n2": 1, "n3": 1}
     assert not hidden.values
     disk.engine.tables["hints"] = hints_table

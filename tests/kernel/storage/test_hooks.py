@@ -34,7 +34,7 @@ def test_hook_writes_in_the_record_commit_and_is_notified_when_durable() -> None
     records.merge(BUCKET_ID, b"a", record("1"))
     records.merge(BUCKET_ID, b"b", record("2"), is_pulled=True)
     records.merge(BUCKET_ID, b"a", record("1"))  # This changes nothing.
-    records.store_for_other("n2", BUCKET_ID, b"held", record("3"))
+    records.store_fallback("n2", BUCKET_ID, b"held", record("3"))
     records.merge(BUCKET_ID, b"c", record("4"))
     assert log.done == []
     steps.step()

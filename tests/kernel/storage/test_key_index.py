@@ -20,13 +20,13 @@ from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import key_index, row_keys
 from dynamo.kernel.storage.records.key_index import KeyIndex
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
-from dynamo.kernel.storage.records.purge import forget_bucket
+from dynamo.kernel.storage.records.purge import purge_bucket_records
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import RowRepair
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from dynamo.sim.world.memory_engine import MemoryEngine
-from dynamo.sim.world.memory_tables import Table
+from dynamo.sim.world.memory_tables import MemoryTable
 from tests.support.disk import BUCKET_ID, Disk, draft, now, record
 from tests.support.examples import examples
 
@@ -71,7 +71,7 @@ class Counted:
 
     def begin_to_flush(self) -> None:
         """Run the maintenance until a flush has written its first rows."""
-        while not self.census._flushing:
+        while not self.census._is_flushing:
             self.step()
         self.step()
         self.step()
@@ -91,8 +91,8 @@ class Counted:
         """Return the same entries, computed from the table `records` alone."""
         view, found = self.disk.engine.view(), {}
         for bucket_id in (BUCKET_ID, OTHER):
-            for key, data in row_keys.walk(view, "records", bucket_id):
-                where, row = key_index.index_row(bucket_id, key), row_keys.row(bucket_id, key)
+            for key, data in row_keys.walk_keys(view, "records", bucket_id):
+                where, row = key_index.index_row(bucket_id, key), row_keys.row_key(bucket_id, key)
                 known = RECORD_ROWS["records"].decode(row, data)
                 if known.has_history():
                     found[where] = (bucket_id, key, fingerprint(where, known))
@@ -104,7 +104,7 @@ class Counted:
         if self.merkle_index.is_complete:
             shape = self.merkle_index.shape
             for partition in range(PARTITIONS):
-                leaves = shape.empty()
+                leaves = shape.empty_leaves()
                 for where, (_, _, mark) in expected.items():
                     found, leaf = shape.locate(where[:8])
                     if found == partition:
@@ -132,7 +132,7 @@ class Counted:
         elif kind == "drop":
             disk.drop(target)
         elif kind == "forget":
-            now(forget_bucket(self.records, OTHER if number % 2 else BUCKET_ID, limit=2))
+            now(purge_bucket_records(self.records, OTHER if number % 2 else BUCKET_ID, limit=2))
 
 
 def slow(counted: Counted) -> list[Any]:
@@ -163,7 +163,7 @@ STEPS = st.lists(
 def _small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make the steps so small that writes fall between them."""
     monkeypatch.setattr("dynamo.kernel.storage.records.key_index.FLUSH_ROWS", 2)
-    monkeypatch.setattr("dynamo.kernel.storage.records.merkle_index.COUNT_ROWS", 2)
+    monkeypatch.setattr("dynamo.kernel.storage.records.merkle_index.REBUILD_ROWS", 2)
     monkeypatch.setattr("dynamo.kernel.repair.tree_checks.PAGE_ROWS", 2)
 
 
@@ -216,7 +216,7 @@ def test_a_key_that_changes_during_a_flush_stays_pending() -> None:
     for number, key in enumerate(KEYS, 100):
         counted.work(number, "replace", key, "")
     counted.check()
-    while counted.census._flushing:
+    while counted.census._is_flushing:
         counted.step()
     assert counted.rows("changes") == len(KEYS)
     crashed = Counted(counted)
@@ -228,7 +228,7 @@ def test_a_write_that_is_committed_during_a_flush_stays_pending() -> None:
     counted = Counted()
     counted.settle()
     counted.work(1, "put", b"k", "")
-    while not counted.census._flushing:
+    while not counted.census._is_flushing:
         counted.step()
     counted.step()
     waiting = slow(counted)
@@ -340,7 +340,7 @@ def test_a_start_does_not_read_the_records_of_pending_changes() -> None:
     for key in KEYS:
         before.disk.put(key, draft("1"))
     before.disk.put(KEYS[0], None)
-    tables = {**before.disk.engine.tables, "records": Table()}
+    tables = {**before.disk.engine.tables, "records": MemoryTable()}
     assert KeyIndex(MemoryEngine(tables).view()).pending == before.records.key_index.pending
 
 
@@ -365,13 +365,13 @@ def test_a_repaired_record_is_counted_once(flushed: bool) -> None:
         counted.settle()
     else:
         counted.step()
-    row = row_keys.row(BUCKET_ID, b"k1")
+    row = row_keys.row_key(BUCKET_ID, b"k1")
     rotten = bytearray(disk.engine.tables["records"].values[row])
     rotten[-1] ^= 1
     disk.engine.tables["records"].set(row, bytes(rotten))
-    now(RowRepair(disk.records).judge(BUCKET_ID, b"k1"))
+    now(RowRepair(disk.records).store_verdict(BUCKET_ID, b"k1"))
     disk.merge(b"k1", record("since", "b"))
-    now(RowRepair(disk.records).mend(BUCKET_ID, b"k1", record("told", "c")))
+    now(RowRepair(disk.records).restore_record(BUCKET_ID, b"k1", record("told", "c")))
     counted.settle()
     counted.check()
 
@@ -380,7 +380,7 @@ def test_a_change_during_a_flush_leaves_no_row_behind() -> None:
     """The flush writes the newer entry, and another one deletes the row that names it."""
     counted = Counted()
     counted.work(0, "put", b"k", "")
-    while not counted.census._flushing:
+    while not counted.census._is_flushing:
         counted.step()
     counted.step()
     counted.work(1, "put", b"k", "")
@@ -392,7 +392,7 @@ def test_a_change_during_a_flush_leaves_no_row_behind() -> None:
 def test_the_index_is_brought_up_to_date_on_a_full_disk(tmp_path: Path) -> None:
     """Otherwise the notes of deletes would fill the room that is kept for these."""
     engine = LmdbEngine(tmp_path, reserve_bytes=1 << 60)
-    committer, index = GroupCommitter(engine, run_here), KeyIndex(engine.view())
+    committer, index = GroupCommitter(engine, run_inline), KeyIndex(engine.view())
     assert now(index.flush(committer, lambda _: 3))
     assert not now(index.flush(committer, lambda _: 3))
     engine.close()
@@ -424,7 +424,9 @@ def test_a_start_after_a_crash_loads_the_trees_in_one_step() -> None:
 
 def test_the_trees_are_rebuilt_after_a_partial_flush_by_an_older_release() -> None:
     def flush_without_trees(txn: Any) -> None:
-        logged = [e for _, data in txn.scan("changes", b"") for e in key_index.CHANGED.decode(data)]
+        logged = [
+            e for _, data in txn.scan("changes", b"") for e in key_index.CHANGES_CODEC.decode(data)
+        ]
         pending = {key_index.index_row(e.bucket_id, e.key): e for e in logged}
         assert min(pending) < b"\0\0\4"
         for where in sorted(pending)[:6]:
@@ -463,7 +465,7 @@ def test_the_scrub_repairs_damage_that_no_checksum_shows(name: str, value: bytes
 def test_the_log_stays_short_on_a_node_that_overwrites_one_key_without_a_pause(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(index_maintenance, "PENDING", 10)
+    monkeypatch.setattr(index_maintenance, "FLUSH_THRESHOLD", 10)
     counted = Counted()
     counted.settle()
     lengths = []

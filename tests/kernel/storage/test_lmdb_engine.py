@@ -56,7 +56,7 @@ def test_a_view_that_is_held_too_long_is_closed(
     """It would keep old pages from being used again. A younger view, and one of another
     thread, stay open."""
     monkeypatch.setattr(lmdb, "VIEW_COMMITS_MAX", 10)
-    monkeypatch.setattr(lmdb, "VIEWS_WATCHED_MAX", 4)
+    monkeypatch.setattr(lmdb, "TRACKED_VIEWS_MAX", 4)
     rewrite(engine, 1)
     forgotten = engine.view()
     elsewhere: list[LmdbView] = []
@@ -188,9 +188,9 @@ def test_zeroed_page_and_truncation_are_reported_as_corruption(tmp_path: Path) -
 def test_map_fits_the_virtual_address_space(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert lmdb_opening.fitting_map_bytes(str(tmp_path)) >= 1 << 30
+    assert lmdb_opening.choose_map_bytes(str(tmp_path)) >= 1 << 30
     monkeypatch.setattr(lmdb_opening, "_can_map", lambda size: size < 1 << 38)
-    assert 1 << 35 < lmdb_opening.fitting_map_bytes(str(tmp_path)) <= 1 << 36
+    assert 1 << 35 < lmdb_opening.choose_map_bytes(str(tmp_path)) <= 1 << 36
 
 
 def test_a_store_that_fills_its_map_names_the_limit(tmp_path: Path) -> None:
@@ -214,7 +214,7 @@ def test_reserve_is_preallocated_on_copy_on_write_file_systems(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(reserve, "writes_in_place", lambda path: False)
-    engine = LmdbEngine(tmp_path, held_bytes=4 << 20)
+    engine = LmdbEngine(tmp_path, preallocated_bytes=4 << 20)
     rewrite(engine, 2)
     assert sum(path.stat().st_size for path in (tmp_path / "reserve").iterdir()) == 4 << 20
     engine.close()

@@ -23,7 +23,7 @@ from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.lmdb_pages import (
     CAN_READ_NOWAIT,
     PAGE_BYTES,
-    PAGE_HEAD,
+    PAGE_HEADER_BYTES,
     LmdbPages,
     read_nowait,
 )
@@ -102,7 +102,7 @@ class Store:
 
     def find_long(self, key: bytes) -> tuple[int, int]:
         with self.env.begin() as txn:
-            return self.pages._find_long(self.tree(txn), key)
+            return self.pages._find_overflow(self.tree(txn), key)
 
     def close(self) -> None:
         self.pages.close()
@@ -142,9 +142,9 @@ def check_values(store: Store, rows: dict[bytes, bytes]) -> None:
     for key, value in rows.items():
         number, size = store.find_long(key)
         if number:
-            start = number * PAGE_BYTES + PAGE_HEAD
+            start = number * PAGE_BYTES + PAGE_HEADER_BYTES
             assert data[start : start + size] == value
-            pages += -(-(PAGE_HEAD + size) // PAGE_BYTES)
+            pages += -(-(PAGE_HEADER_BYTES + size) // PAGE_BYTES)
         assert key + b"\0" in rows or store.find_long(key + b"\0") == (0, 0)
         assert key[:-1] in rows or store.find_long(key[:-1]) == (0, 0)
     assert pages == store.stat()["overflow_pages"]
@@ -231,8 +231,8 @@ def test_without_reads_in_the_background_everything_counts_as_being_in_memory(
     engine = LmdbEngine(tmp_path)
     engine.commit([put(b"%d" % number, b"v" * 9000) for number in range(100)])
     for _ in range(2):
-        assert engine.begin_read("bodies", b"7") == 0
-        assert engine.has_read(5)
+        assert engine.prefetch_value("bodies", b"7") == 0
+        assert engine.poll_prefetch(5)
         assert engine.touch_index("bodies", b"", 10) == TouchedPages(b"", 0, 0)
     assert len(calls) == bool(code)
     engine.close()
@@ -247,23 +247,23 @@ def test_a_commit_in_progress_changes_nothing(tmp_path: Path) -> None:
     engine = LmdbEngine(tmp_path)
     engine.commit([put(b"%04d" % number, b"v" * 1000) for number in range(100)])
     before = engine.touch_index("bodies", b"", 1000)
-    assert before.pages == engine.pages("bodies")
+    assert before.pages == engine.count_pages("bodies")
 
     def write(txn: Transaction) -> None:
         for number in range(1000):
             txn.put("bodies", b"%04d" % number, b"w" * 3000)
         assert engine.touch_index("bodies", b"", 1000)[:2] == before[:2]
-        assert engine.begin_read("bodies", b"0500") == 0
+        assert engine.prefetch_value("bodies", b"0500") == 0
 
     assert engine.commit([write]) == [None]
-    assert engine.touch_index("bodies", b"", 1000).pages == engine.pages("bodies")
+    assert engine.touch_index("bodies", b"", 1000).pages == engine.count_pages("bodies")
     engine.close()
 
 
 def test_all_leaves_are_touched_although_commits_divide_them(tmp_path: Path) -> None:
     engine = LmdbEngine(tmp_path)
     engine.commit([put(b"%04d" % number, b"v" * 1000) for number in range(0, 1000, 2)])
-    least, start, touched = engine.pages("bodies"), b"", 0
+    least, start, touched = engine.count_pages("bodies"), b"", 0
     for number in range(1, 1000, 2):
         found = engine.touch_index("bodies", start, 3)
         start, touched = found.stop, touched + found.pages
@@ -271,7 +271,7 @@ def test_all_leaves_are_touched_although_commits_divide_them(tmp_path: Path) -> 
             break
         engine.commit([put(b"%04d" % number, b"v" * 1000)])
     assert not start
-    assert least <= touched <= engine.pages("bodies")
+    assert least <= touched <= engine.count_pages("bodies")
     engine.close()
 
 
@@ -314,7 +314,7 @@ def test_the_system_reads_all_pages_of_a_value_in_the_background(
 
     if not has_flag:
         monkeypatch.delattr(os, "RWF_NOWAIT", raising=False)
-    path, size = tmp_path / "data.mdb", count * PAGE_BYTES - PAGE_HEAD
+    path, size = tmp_path / "data.mdb", count * PAGE_BYTES - PAGE_HEADER_BYTES
     engine = LmdbEngine(tmp_path)
     engine.commit([put(b"%04d" % number, b"v" * size) for number in range(1000)])
     engine.close()
@@ -323,19 +323,21 @@ def test_the_system_reads_all_pages_of_a_value_in_the_background(
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as pages:
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
         for key in range(500, 600):
-            with engine._reading() as txn:
-                first, _ = engine._pages._find_long(engine._tree(txn, "bodies"), b"%04d" % key)
+            with engine._read_transaction() as txn:
+                first, _ = engine._pages._find_overflow(
+                    engine._read_tree_header(txn, "bodies"), b"%04d" % key
+                )
             assert not is_in_memory(pages, first, count)
             if count > 1:
                 os.pread(file.fileno(), 1, first * PAGE_BYTES)
             with monkeypatch.context() as patch:
                 patch.setattr(lmdb_pages, "read_nowait", not_yet)
-                last = engine.begin_read("bodies", b"%04d" % key)
+                last = engine.prefetch_value("bodies", b"%04d" % key)
             assert last == first + count - 1
             looks = 0
             while not is_in_memory(pages, first, count):
                 looks += 1
                 assert looks < LOOKS_MAX
-            assert engine.has_read(last)
-            assert engine.begin_read("bodies", b"%04d" % key) == 0
+            assert engine.poll_prefetch(last)
+            assert engine.prefetch_value("bodies", b"%04d" % key) == 0
     engine.close()

@@ -17,7 +17,7 @@ from dynamo.kernel.storage.disk.chunks import CACHED_END, FileChunks, digest_of
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.quarantine import find_quarantined_data
 from dynamo.kernel.storage.records.row_repair import RowRepair, verify_record
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from tests.kernel.storage.test_directory_opening import running, store_file
 from tests.support.disk import BUCKET_ID, build_records, draft, now
 from tests.support.memory_chunks import MemoryChunks
@@ -40,7 +40,7 @@ def device(module, stored=b"NOISE", delivered=b"NOISD"):
 @pytest.fixture(params=["plain", "compressed"])
 def chunks(request, tmp_path):
     """A store whose only chunk was quarantined after a misread."""
-    store = FileChunks(tmp_path / "chunks", run_here, reserve_bytes=1)
+    store = FileChunks(tmp_path / "chunks", run_inline, reserve_bytes=1)
     if request.param == "compressed":
         store.before_compressing = lambda: succeed(None)
     now(store.write(DIGEST, DATA))
@@ -76,7 +76,7 @@ def test_a_cached_whole_read_verifies_the_digest_without_reading_the_device(chun
     now(chunks.read(DIGEST))
     with (
         device(chunks_module),
-        patch.object(chunks_module, "verify", wraps=chunks_module.verify) as verify,
+        patch.object(chunks_module, "verify_digest", wraps=chunks_module.verify_digest) as verify,
     ):
         assert now(chunks.read(DIGEST, 0, CACHED_END)) == DATA
     verify.assert_called_once()
@@ -121,11 +121,11 @@ def rewrite(path, change):
 def test_a_row_that_is_intact_only_in_the_cache_is_reported_and_rewritten(tmp_path, size):
     with closing(LmdbEngine(tmp_path)) as engine:
         put(records := build_records(engine, MemoryChunks()), b"k", DATA[:size])
-        before = engine.number()
+        before = engine.commit_number()
         assert is_intact(records, b"k")
         with device(lmdb_device):
             assert not is_intact(records, b"k")
-        assert engine.number() == before + 1
+        assert engine.commit_number() == before + 1
         assert records.read(BUCKET_ID, b"k").versions[0].body == DATA[:size]
 
 
@@ -134,7 +134,7 @@ def test_a_row_that_is_intact_only_in_the_cache_is_reported_and_rewritten(tmp_pa
 def test_a_misread_row_is_evicted_and_not_written_back(tmp_path, key, body):
     with closing(LmdbEngine(tmp_path)) as engine:
         put(records := build_records(engine, MemoryChunks()), key, body)
-        before = engine.number()
+        before = engine.commit_number()
         rewrite(tmp_path / "data.mdb", lambda data: data.replace(b"NOISE", b"NOISD"))
         with (
             device(lmdb_device, b"NOISD", b"NOISE"),
@@ -142,7 +142,7 @@ def test_a_misread_row_is_evicted_and_not_written_back(tmp_path, key, body):
         ):
             assert is_intact(records, key)
         assert drop.called
-        assert engine.number() == before
+        assert engine.commit_number() == before
 
 
 def test_records_that_a_rebuild_misread_are_reinstated_at_the_next_start(tmp_path):
@@ -153,10 +153,12 @@ def test_records_that_a_rebuild_misread_are_reinstated_at_the_next_start(tmp_pat
     page = intact.index(b"NOISE") // 4096 * 4096
     rewrite(where / "store/data.mdb", lambda data: data[:page] + bytes(16))
     with running(where) as disk:
-        assert now(RowRepair(build_records(disk.engine, MemoryChunks())).judge(BUCKET_ID, b"k"))
+        assert now(
+            RowRepair(build_records(disk.engine, MemoryChunks())).store_verdict(BUCKET_ID, b"k")
+        )
     (where / "store/damaged-1/data.mdb").write_bytes(intact)
     with running(where) as disk:
         records = build_records(disk.engine, MemoryChunks())
-        assert not now(RowRepair(records).judge(BUCKET_ID, b"k"))
+        assert not now(RowRepair(records).store_verdict(BUCKET_ID, b"k"))
         assert records.read(BUCKET_ID, b"k").versions[0].body == DATA[:30_000]
-        assert disk.chunks.is_doubted, "its chunks may have been set aside"
+        assert disk.chunks.needs_audit, "its chunks may have been set aside"

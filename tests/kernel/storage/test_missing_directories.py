@@ -14,10 +14,10 @@ from twisted.python.failure import Failure
 from dynamo.errors import Corrupt, StorageFault, StorageFull
 from dynamo.kernel.storage.disk import disk, path_checks
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
-from dynamo.kernel.storage.disk.health import REMEMBERED_S, DiskHealth
+from dynamo.kernel.storage.disk.health import FAULT_REPORTED_S, DiskHealth
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.wire.node_info import DiskSpace
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 
 BODY = b"some bytes"
 NAME = digest_of(BODY)
@@ -40,21 +40,21 @@ def outcome(deferred: Deferred[Any]) -> object:
 
 def test_a_chunk_is_stored_although_its_directory_was_removed(tmp_path: Path) -> None:
     """The folder is created again, and the next start finds the chunk."""
-    chunks = FileChunks(tmp_path / "chunks", run_here)
+    chunks = FileChunks(tmp_path / "chunks", run_inline)
     remove_empty_folders(tmp_path / "chunks")
     assert not (tmp_path / "chunks").exists()
-    assert outcome(chunks.names(NAME[0])) == []
+    assert outcome(chunks.list_digests(NAME[0])) == []
     assert outcome(chunks.write(NAME, BODY)) is None
-    assert chunks.folders.restored == 1
-    again = FileChunks(tmp_path / "chunks", run_here)
-    assert (outcome(again.names(NAME[0])), outcome(again.read(NAME))) == ([NAME], BODY)
+    assert chunks.folders.restore_count == 1
+    again = FileChunks(tmp_path / "chunks", run_inline)
+    assert (outcome(again.list_digests(NAME[0])), outcome(again.read(NAME))) == ([NAME], BODY)
 
 
 def test_a_corrupt_chunk_is_set_aside_although_the_quarantine_directory_is_gone(
     tmp_path: Path,
 ) -> None:
     """Otherwise it would stay in its place and never be replaced."""
-    chunks = FileChunks(tmp_path / "chunks", run_here)
+    chunks = FileChunks(tmp_path / "chunks", run_inline)
     chunks.write(NAME, BODY)
     (tmp_path / "chunks" / "quarantine").rmdir()
     (tmp_path / "chunks" / NAME[:1].hex() / NAME.hex()).write_bytes(b"damaged")
@@ -66,7 +66,7 @@ def test_nothing_is_stored_if_the_data_directory_was_moved_or_replaced(tmp_path:
     """The next start would not find it."""
     home = tmp_path / "n1"
     home.mkdir()
-    chunks = FileChunks(home / "chunks", run_here)
+    chunks = FileChunks(home / "chunks", run_inline)
     home.rename(tmp_path / "moved")
     assert "was moved or deleted" in str(outcome(chunks.write(NAME, BODY)))
     assert not home.exists()
@@ -94,7 +94,7 @@ def test_no_chunk_is_stored_while_the_disk_for_chunks_is_not_mounted(
 
     with monkeypatch.context() as patch:
         patch.setattr(os, "stat", mounted)
-        folders = path_checks.Folders(str(tmp_path / "chunks"), ("tmp",))
+        folders = path_checks.ManagedFolders(str(tmp_path / "chunks"), ("tmp",))
         folders.check()
     with pytest.raises(StorageFault, match="is gone"):
         folders.check()
@@ -137,17 +137,17 @@ def test_disk_faults_are_remembered_for_a_while() -> None:
     broken = health.watch("chunks", lambda call: fail(StorageFault("It burns.")))
     store(lambda: [None, Corrupt("damaged"), StorageFull(), StorageFull()])
     assert isinstance(outcome(broken(lambda: None)), StorageFault)
-    assert (health.full, health.failing) == (True, ("It burns.",))
+    assert (health.is_full, health.recent_errors) == (True, ("It burns.",))
     assert health.faults == {"store": 1, "chunks": 1}
-    clock.advance(REMEMBERED_S + 1)
-    assert (health.full, health.failing) == (False, ())
+    clock.advance(FAULT_REPORTED_S + 1)
+    assert (health.is_full, health.recent_errors) == (False, ())
 
 
 def test_full_disk_reports_its_usage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     made = disk.LocalDisk(tmp_path, Clock())
     monkeypatch.setattr(disk, "disk_space", lambda _: DiskSpace(100, 1))
     with pytest.raises(StorageFull):
-        made._check()
+        made._check_chunks()
     assert made.health.space == DiskSpace(100, 1)
     made.engine.close()
 
@@ -160,24 +160,24 @@ def test_a_disk_with_space_is_not_called_full(
     made = disk.LocalDisk(tmp_path, clock)
     free = disk.RESERVE_BYTES + disk.PROBE_BYTES
     monkeypatch.setattr(disk, "disk_space", lambda _: DiskSpace(1 << 40, free))
-    made.health.note("chunks", StorageFull())
+    made.health.record_fault("chunks", StorageFull())
     began = clock.seconds()
     clock.advance(5)
-    found = made._check()
-    made._checked(found, began)
-    assert made.health.full  # The file may have come while the disk was checked.
-    made._checked(found, clock.seconds())
-    assert not made.health.full
+    found = made._check_chunks()
+    made._check_passed(found, began)
+    assert made.health.is_full  # The file may have come while the disk was checked.
+    made._check_passed(found, clock.seconds())
+    assert not made.health.is_full
     free -= 1
     with pytest.raises(StorageFull):
-        made._check()
+        made._check_chunks()
     made.engine.close()
 
 
 def test_a_fault_of_the_store_ends_with_a_check_that_began_after_it() -> None:
     health = DiskHealth(lambda: 10.0)
-    health.note("store", StorageFault("One write has failed."))
-    health.clear_faults_before("store", since=9.0)
-    assert health.failing
-    health.clear_faults_before("store", since=11.0)
-    assert not health.failing
+    health.record_fault("store", StorageFault("One write has failed."))
+    health.clear_faults_before("store", started_at=9.0)
+    assert health.recent_errors
+    health.clear_faults_before("store", started_at=11.0)
+    assert not health.recent_errors

@@ -14,12 +14,12 @@ from dynamo.errors import StorageFull
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
-from dynamo.kernel.storage.bucket_table import SMALL_BYTES, BucketTable
+from dynamo.kernel.storage.bucket_table import SMALL_STATE_BYTES, BucketTable
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import NodeState
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from dynamo.sim.world.memory_engine import MemoryEngine
 
 
@@ -61,12 +61,12 @@ def test_a_layout_takes_effect_though_its_request_was_cancelled() -> None:
     disk = Slow()
     node_state = NodeState(disk.engine, disk.committer)
     layout_store = LayoutStore(disk.engine, disk.committer, node_state)
-    give_up(layout_store.adopt(Layout(3, 1, (RingMember("n1"),)), refill=True))
-    assert node_state.refills_coming == 1
+    give_up(layout_store.adopt(Layout(3, 1, (RingMember("n1"),)), needs_refill=True))
+    assert node_state.pending_refills == 1
     disk.commit()
     assert layout_store.layout.version == 3
-    assert node_state.refilling
-    assert node_state.refills_coming == 0
+    assert node_state.is_refilling
+    assert node_state.pending_refills == 0
 
 
 def test_full_disk_stores_the_state_needed_to_free_space(tmp_path: Path) -> None:
@@ -74,18 +74,18 @@ def test_full_disk_stores_the_state_needed_to_free_space(tmp_path: Path) -> None
 
     It also notes when it has recovered lost data."""
     engine = LmdbEngine(tmp_path, reserve_bytes=1 << 60)
-    committer = GroupCommitter(engine, run_here)
+    committer = GroupCommitter(engine, run_inline)
     node_state, buckets = NodeState(engine, committer), BucketTable(engine, committer)
     layout_store = LayoutStore(engine, committer, node_state)
     bucket = Bucket("b").create(1, 1, BucketProperties())
-    large = bucket.properties.with_documents(2, {"policy": "x" * SMALL_BYTES})
+    large = bucket.properties.with_documents(2, {"policy": "x" * SMALL_STATE_BYTES})
     outcomes: list[Any] = []
     for stored in (
         buckets.merge([bucket.change(2, large)]),
         buckets.merge([bucket]),
         buckets.merge([bucket.delete(2)]),
         node_state.save_incarnation(7, 3),
-        buckets.end_spreading(bucket.bucket_id),
+        buckets.end_rereplication(bucket.bucket_id),
         node_state.start_actor_epoch(5, refill=True),
         node_state.end_refill(),
         layout_store.vote(1, lambda was: was.prepare((1, "n1"))),

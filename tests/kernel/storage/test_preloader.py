@@ -9,14 +9,14 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.storage.disk.preloader import (
+    CACHE_HIT_MAX_S,
     FAST_S,
-    LONG_S,
-    NOTED_S,
     QUIET_S,
     SLOW_S,
+    STALL_S,
     Preloader,
 )
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from tests.support.disk import failing, now
 
 T = TypeVar("T")
@@ -28,7 +28,7 @@ class TimedDisk:
     def __init__(self) -> None:
         self.time = 100.0
         self.pages = 7
-        self.preloader = Preloader(run_here, lambda: self.time, lambda: self.pages)
+        self.preloader = Preloader(run_inline, lambda: self.time, lambda: self.pages)
 
         self.read(0.1e-3, pages=0)
 
@@ -36,7 +36,7 @@ class TimedDisk:
         """Read in the calling thread."""
         began = self.time
         self._wait(seconds, pages)
-        self.preloader.note_read(began)
+        self.preloader.record_read(began)
 
     def load(self, seconds: float, *, busy: float = 0.0) -> None:
         """Read a row in another thread, which waits for so many seconds for the disk if the row is
@@ -120,7 +120,7 @@ def test_a_disk_that_is_slow_now_and_then_stays_slow() -> None:
     disk = TimedDisk()
     disk.read(40 * SLOW_S)
     for number in range(1000):
-        disk.load(LONG_S * 1.1 if number % 50 == 0 else FAST_S / 5)
+        disk.load(STALL_S * 1.1 if number % 50 == 0 else FAST_S / 5)
         assert disk.preloader.is_needed
 
 
@@ -133,7 +133,7 @@ def test_if_everything_is_in_memory_the_reactors_thread_reads_again() -> None:
     disk.load(10 * SLOW_S)
     disk.time += QUIET_S * 0.9
     assert disk.preloader.is_needed
-    disk.load(NOTED_S / 2)
+    disk.load(CACHE_HIT_MAX_S / 2)
     disk.time += QUIET_S * 0.2
     assert not disk.preloader.is_needed
 
@@ -162,26 +162,26 @@ def test_only_a_missing_page_beyond_those_of_the_body_shows_that_the_index_is_co
         disk.preloader.read_index(lambda: None)
     for body_pages, is_cold in ((3, False), (2, True)):
         began = disk.time
-        disk._wait(2 * NOTED_S, 3)
-        disk.preloader.note_read(began, body_pages)
+        disk._wait(2 * CACHE_HIT_MAX_S, 3)
+        disk.preloader.record_read(began, body_pages)
         assert disk.preloader.is_index_cold is is_cold
 
 
 def test_disk_read_flag_clears_after_a_period_without_disk_waits() -> None:
     disk = TimedDisk()
-    assert not disk.preloader.is_disk_read
+    assert not disk.preloader.has_recent_miss
     waits: list[Callable[[], None]] = [
-        lambda: disk.read(2 * NOTED_S),
-        lambda: disk.load(2 * NOTED_S),
-        lambda: disk.preloader.note_background_read(disk.time, has_ended=True),
+        lambda: disk.read(2 * CACHE_HIT_MAX_S),
+        lambda: disk.load(2 * CACHE_HIT_MAX_S),
+        lambda: disk.preloader.record_prefetch(disk.time, has_ended=True),
     ]
     for wait in waits:
         wait()
         disk.time += 0.9 * QUIET_S
-        disk.read(10.0 * NOTED_S, pages=0)
-        assert disk.preloader.is_disk_read
+        disk.read(10.0 * CACHE_HIT_MAX_S, pages=0)
+        assert disk.preloader.has_recent_miss
         disk.time += 0.2 * QUIET_S
-        assert not disk.preloader.is_disk_read
+        assert not disk.preloader.has_recent_miss
 
 
 @pytest.mark.parametrize("has_ended", [True, False])
@@ -193,13 +193,13 @@ def test_a_read_in_the_background_shows_a_slow_disk_only_if_the_thread_had_to_wa
     for _ in range(9):
         began = disk.time
         disk.time += 10 * SLOW_S
-        disk.preloader.note_background_read(began, has_ended)
+        disk.preloader.record_prefetch(began, has_ended)
     assert disk.preloader.is_needed is not has_ended
 
 
 def test_a_load_never_fails_and_a_call_does() -> None:
     """A caller that needs the row reads it again, and meets the error then."""
-    preloader = Preloader(run_here)
+    preloader = Preloader(run_inline)
     assert now(preloader.load(lambda: 1 // 0)) is None
     assert isinstance(failing(lambda: preloader.call(lambda: 1 // 0)), ZeroDivisionError)
 
@@ -210,7 +210,7 @@ def test_a_real_disk_is_measured_with_the_pages_that_a_thread_has_waited_for() -
 
     def run(call: Callable[[], T], /) -> Deferred[T]:
         calls.append(call)
-        return run_here(call)
+        return run_inline(call)
 
     preloader = Preloader(run)
     for _ in range(10):

@@ -36,10 +36,12 @@ class FullDisk(Disk):
         now(self.records.submit(job, frees_space=True))
 
     def corrupt(self, key):
-        self.commit(lambda txn, _: txn.put(RECORDS, row_keys.row(BUCKET_ID, key), b"corrupt row"))
+        self.commit(
+            lambda txn, _: txn.put(RECORDS, row_keys.row_key(BUCKET_ID, key), b"corrupt row")
+        )
 
     def run(self, function, *arguments, **options):
-        self.engine._room = lambda: -1
+        self.engine._free_space = lambda: -1
         return now(function(self.records, *arguments, **options))
 
     @property
@@ -68,7 +70,7 @@ def test_a_tombstone_stays_if_the_node_has_anything_else_of_its_key(obstacle):
         disk.merge(key, Record({"gone": 1}))
     asked = [disk.candidate(key) for key in (b"k", b"absent", b"clean")]
     OBSTACLES[obstacle](disk)
-    assert disk.run(purge.can_purge, asked, WALL_MS) == [False, True, True]
+    assert disk.run(purge.check_purgeable, asked, WALL_MS) == [False, True, True]
     assert disk.run(purge.purge_tombstones, "me", asked) == 1
     assert disk.rows(RECORDS) == 1
 
@@ -77,10 +79,10 @@ def test_a_tombstone_stays_if_it_is_from_the_future_or_its_bucket_expects_files(
     disk = FullDisk()
     disk.delete(b"k")
     asked = [disk.candidate(b"k")]
-    assert disk.run(purge.can_purge, asked, WALL_MS) == [True]
-    assert disk.run(purge.can_purge, asked, WALL_MS - 1) == [False]
+    assert disk.run(purge.check_purgeable, asked, WALL_MS) == [True]
+    assert disk.run(purge.check_purgeable, asked, WALL_MS - 1) == [False]
     monkeypatch.setattr(BucketTable, "expects_files", lambda _, bucket_id: bucket_id == BUCKET_ID)
-    assert disk.run(purge.can_purge, asked, WALL_MS) == [False]
+    assert disk.run(purge.check_purgeable, asked, WALL_MS) == [False]
 
 
 def test_a_purge_settles_files_first_prunes_contexts_and_raises_the_dot_floor():
@@ -116,7 +118,9 @@ def test_a_purged_bucket_leaves_tombstones_for_the_nodes_that_may_have_missed_th
     kept = {b"hinted": disk.delete(b"hinted"), b"late": disk.delete(b"late", STAMP + 1)}
     now(disk.records.store_hint("n2", BUCKET_ID, b"hinted"))
     disk.corrupt(b"corrupt")
-    assert disk.run(purge.forget_bucket, BUCKET_ID, since=STAMP, others=["n3"]) == 5
+    assert (
+        disk.run(purge.purge_bucket_records, BUCKET_ID, since_stamp=STAMP, other_nodes=["n3"]) == 5
+    )
     assert (disk.rows(RECORDS), disk.rows(HELD), disk.epoch) == (0, 2, 2)
     assert {key: disk.read(key) for key in kept} == kept
     assert disk.records.hints.counts == {"n2": 1, "n3": 1}
@@ -126,7 +130,9 @@ def test_a_bucket_is_purged_in_bounded_steps(monkeypatch):
     disk = FullDisk()
     for number in range(262):
         disk.merge(b"%03d" % number, Record({"other": 1}, replaced={b"write": 1}))
-    assert disk.run(purge.forget_bucket, BUCKET_ID) == 256
-    _, row = next(row_keys.walk(disk.engine.view(), RECORDS, BUCKET_ID))
-    monkeypatch.setattr(purge, "FORGOTTEN_BYTES", 2 * len(row))
-    assert disk.run(purge.forget_bucket, BUCKET_ID, others=["n2"]) == disk.rows(HELD) == 3
+    assert disk.run(purge.purge_bucket_records, BUCKET_ID) == 256
+    _, row = next(row_keys.walk_keys(disk.engine.view(), RECORDS, BUCKET_ID))
+    monkeypatch.setattr(purge, "PURGE_BATCH_BYTES", 2 * len(row))
+    assert (
+        disk.run(purge.purge_bucket_records, BUCKET_ID, other_nodes=["n2"]) == disk.rows(HELD) == 3
+    )

@@ -20,17 +20,17 @@ from dynamo.kernel.replica.chunk_leases import ChunkLeases
 from dynamo.kernel.storage.disk import lmdb
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.disk.group_commit import GATHER_EACH_S, GroupCommitter
+from dynamo.kernel.storage.disk.group_commit import GATHER_PER_WRITE_S, GroupCommitter
 from dynamo.kernel.storage.disk.health import DiskHealth
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import bucket_sizes
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.key_index import KeyIndex, index_row
-from dynamo.kernel.storage.records.purge import forget_bucket
+from dynamo.kernel.storage.records.purge import purge_bucket_records
 from dynamo.kernel.storage.records.record_rows import RECORDS, put_record
 from dynamo.kernel.storage.records.recount import Recount, needs_recount
 from dynamo.kernel.wire.peer_messages import ChunksKeep, ChunksReply
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.disk import (
     BUCKET_ID,
@@ -97,7 +97,7 @@ def test_a_record_is_rejected_if_a_chunk_is_missing() -> None:
     whole = record("1", "a", 1, here, absent)
     calls: list[Any] = [
         lambda: disk.records.merge(BUCKET_ID, b"k", whole),
-        lambda: disk.records.store_for_other("n2", BUCKET_ID, b"k", whole),
+        lambda: disk.records.store_fallback("n2", BUCKET_ID, b"k", whole),
         lambda: disk.records.store_client_write(
             BUCKET_ID, b"k", draft("1", b"", absent), actor="me", stamp=1, context=None
         ),
@@ -155,7 +155,7 @@ def test_discarding_a_failed_upload_keeps_the_chunks_of_other_objects() -> None:
     disk = Disk()
     kept, unused = disk.chunk(b"kept"), disk.chunk(b"unused")
     disk.put(b"k", draft("1", b"", kept))
-    now(disk.records.discard([kept, unused, b"never there".ljust(32)]))
+    now(disk.records.discard_chunks([kept, unused, b"never there".ljust(32)]))
     assert set(disk.chunks.stored) == {kept}
 
 
@@ -166,7 +166,7 @@ def test_writes_do_not_wait_until_all_chunks_of_large_objects_are_deleted(object
     records = build_records(MemoryEngine(), chunks, thread)
     digests = [digest_of(bytes([number])) for number in range(200)]
     chunks.stored = dict.fromkeys(digests, b"")
-    deleted = gatherResults([records.discard(digests[i::objects]) for i in range(objects)])
+    deleted = gatherResults([records.discard_chunks(digests[i::objects]) for i in range(objects)])
     written = records.merge(BUCKET_ID, b"k", record("1"))
     while not written.called:
         thread.step()
@@ -181,7 +181,7 @@ def test_a_node_that_stops_leaves_the_unused_chunks_for_its_next_start() -> None
     thread, events = Steps(), list[LogEvent]()
     records = build_records(MemoryEngine(), MemoryChunks(), thread)
     with hearing(events.append):
-        records.free([number.to_bytes(32) for number in range(200)])
+        records.free_chunks([number.to_bytes(32) for number in range(200)])
         closed = records.committer.close()
         while thread.waiting:
             thread.step()
@@ -191,15 +191,15 @@ def test_a_node_that_stops_leaves_the_unused_chunks_for_its_next_start() -> None
 
 @pytest.mark.parametrize("is_full", [False, True])
 def test_a_full_disk_soon_frees_the_chunks_of_abandoned_replication(is_full) -> None:
-    records = build_records(MemoryEngine(), MemoryChunks(), run_here)
+    records = build_records(MemoryEngine(), MemoryChunks(), run_inline)
     clock = Clock()
     health = DiskHealth(clock.seconds)
     ChunkLeases(records, clock, health)
     digest = digest_of(b"x")
-    records.uses.add_upload(digest)
+    records.pins.add_upload(digest)
     records.chunks.write(digest, b"x")
     if is_full:
-        health.note("check", StorageFull())
+        health.record_fault("check", StorageFull())
     clock.pump([15] * 6)
     assert records.chunks.has(digest) != is_full
 
@@ -209,13 +209,13 @@ def test_a_lease_pins_all_chunks_but_checks_only_the_first_and_the_recently_free
     records = build_records(MemoryEngine(), MemoryChunks(), thread)
     digests = tuple([number.to_bytes(32) for number in range(20_000)])
     keep = ChunkLeases(records, Clock(), DiskHealth(float)).handlers()[ChunksKeep]
-    records.free([digests[9000]])
+    records.free_chunks([digests[9000]])
     kept = keep(ChunksKeep("reader", digests, 1.0, checks=5))
     assert not kept.called
     while thread.waiting:
         thread.step()
     assert now(kept) == ChunksReply((*digests[:5], digests[9000]))
-    assert all(map(records.uses.is_read, digests))
+    assert all(map(records.pins.has_reader, digests))
 
 
 def test_a_delete_of_an_unknown_key_stores_no_row_and_no_hint() -> None:
@@ -243,12 +243,12 @@ def test_a_batch_of_merges_counts_as_many_writes() -> None:
     """It is one job, but the next commit waits as long as if the writes had come one by one."""
     disk, waits = Disk(), list[float]()
     disk.records.committer = GroupCommitter(
-        disk.engine, run_here, call_later=lambda seconds, call: waits.append(seconds)
+        disk.engine, run_inline, call_later=lambda seconds, call: waits.append(seconds)
     )
     disk.records.committer.last_job = lambda txn: None
     many = [(BUCKET_ID, b"%d" % n, record(f"{n}", "a"), False) for n in range(3)]
     now(disk.records.merge_all(many))
-    assert waits == [3 * GATHER_EACH_S]
+    assert waits == [3 * GATHER_PER_WRITE_S]
 
 
 def test_a_delete_frees_chunks_on_a_full_disk(
@@ -257,7 +257,7 @@ def test_a_delete_frees_chunks_on_a_full_disk(
     """Once less space is left than the reserve, nothing else can free any."""
     disk = Disk()
     disk.records.engine = engine = LmdbEngine(tmp_path, reserve_bytes=1 << 20)
-    disk.records.committer = GroupCommitter(engine, run_here)
+    disk.records.committer = GroupCommitter(engine, run_inline)
     chunk = disk.chunk(b"large")
     disk.put(b"k", draft("1", b"", chunk))
     monkeypatch.setattr(lmdb, "bytes_free", lambda path: 1 << 19)
@@ -308,7 +308,7 @@ def test_sizes_are_recounted_if_an_earlier_release_has_changed_records() -> None
     counted = disk.records.bucket_sizes()
     assert counted == {BUCKET_ID: (2, 3, 15)}
     assert not needs_recount(disk.engine.view())
-    disk.engine.commit([lambda txn: txn.delete("meta", bucket_sizes.SIZE + BUCKET_ID)])
+    disk.engine.commit([lambda txn: txn.delete("meta", bucket_sizes.SIZE_PREFIX + BUCKET_ID)])
     assert disk.records.bucket_sizes() == {}
     again = Disk(disk)
     again.sweep()
@@ -346,7 +346,11 @@ def test_the_records_and_chunks_of_a_deleted_bucket_are_deleted_in_steps() -> No
             b"bucket-2", b"k", draft("x", b"12"), actor="me", stamp=1, context=None
         )
     )
-    assert [now(forget_bucket(disk.records, BUCKET_ID, limit=3)) for _ in range(3)] == [3, 2, 0]
+    assert [now(purge_bucket_records(disk.records, BUCKET_ID, limit=3)) for _ in range(3)] == [
+        3,
+        2,
+        0,
+    ]
     assert disk.keys() == []
     assert disk.chunks.stored == {}
     assert disk.records.totals() == (1, 2)
@@ -443,7 +447,7 @@ def test_stored_counts_equal_a_fresh_count_after_random_work(steps: list[Any]) -
             disk.put(key, None)
         else:
             disk.drop(target)
-        now(disk.records.discard(chunks))
+        now(disk.records.discard_chunks(chunks))
     check(disk)
     assert len(set(dots)) == len(dots)
 
@@ -468,7 +472,7 @@ def check(disk: Disk) -> None:
     recount = Recount(again.engine)
     while step_recount(recount):
         pass
-    now(again.records.submit(recount.correct, frees_space=True))
+    now(again.records.submit(recount.apply_corrections, frees_space=True))
     assert again.records.bucket_sizes() == sizes
     assert sum(disk.records.hints.counts.values()) == hinted == disk.rows("hints")
     assert Disk(disk).records.hints.counts == disk.records.hints.counts

@@ -46,7 +46,7 @@ def test_wrong_counts_are_corrected_in_several_passes(monkeypatch: pytest.Monkey
     miscount(disk, {digest: number % 3 - 1 for number, digest in enumerate(digests)})
     disk.chunk(b"orphan")
     monkeypatch.setattr(recount, "COUNTED_MAX", 50)
-    monkeypatch.setattr(chunk_references, "AT_ONCE", 7)
+    monkeypatch.setattr(chunk_references, "CHUNKS_PER_JOB", 7)
     again = Disk(disk)
     assert again.sweep() == 1
     assert again.references(*digests) == [1] * 200
@@ -79,7 +79,7 @@ def test_the_memory_of_a_recount_does_not_grow_with_the_store(
 def test_a_recount_corrects_exactly_the_errors_while_rows_change_between_its_steps(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(recount, "ROWS", 3)
+    monkeypatch.setattr(recount, "ROWS_PER_STEP", 3)
     monkeypatch.setattr(recount, "COUNTED_MAX", 4)
     monkeypatch.setattr(changed_rows, "CHANGED_BYTES_MAX", 20_000)
     rng = random.Random(seed)
@@ -97,7 +97,7 @@ def test_a_recount_corrects_exactly_the_errors_while_rows_change_between_its_ste
     digests = [disk.chunk(content) for content in contents]
     miscount(disk, {digest: rng.randrange(3) for digest in digests})
     wrong_size = (BUCKET_ID, bucket_sizes.BucketSize(1, 2, 3))
-    disk.engine.commit([lambda txn: bucket_sizes.add_up(txn, [wrong_size])])
+    disk.engine.commit([lambda txn: bucket_sizes.store_changes(txn, [wrong_size])])
     running = recount.Recount(disk.engine)
     for step in range(200):
         running.take_snapshot()
@@ -108,7 +108,7 @@ def test_a_recount_corrects_exactly_the_errors_while_rows_change_between_its_ste
             miscount(disk, dict.fromkeys([b"%032d" % number for number in range(100)], 1))
             miscount(disk, dict.fromkeys([b"%032d" % number for number in range(100)], -1))
         if not has_more:
-            now(disk.records.submit(running.correct, frees_space=True))
+            now(disk.records.submit(running.apply_corrections, frees_space=True))
         if running.is_complete:
             break
     records = [disk.read(key) for key in keys]
@@ -122,7 +122,7 @@ def test_a_recount_corrects_exactly_the_errors_while_rows_change_between_its_ste
 def test_writes_during_a_recount_reuse_the_free_pages_of_the_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(recount, "ROWS", 20)
+    monkeypatch.setattr(recount, "ROWS_PER_STEP", 20)
     engine = LmdbEngine(tmp_path)
     records = build_records(engine, Disk().chunks)
     now(records.merge_all([(BUCKET_ID, b"%d" % n, record("old"), False) for n in range(1000)]))

@@ -43,7 +43,7 @@ CONTENTS = [bytes([number]) for number in range(12)]
 
 @pytest.fixture(autouse=True)
 def few_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(chunk_references, "AT_ONCE", 2)
+    monkeypatch.setattr(chunk_references, "CHUNKS_PER_JOB", 2)
 
 
 class SlowDisk(Disk):
@@ -79,18 +79,20 @@ def records_of(disk: Disk) -> list[Record]:
 def check(disk: Disk) -> None:
     """Check that the chunks on the disk, and their references, are exactly those of the records."""
     named = Counter(digest for one in records_of(disk) for digest in one.chunk_digests())
-    counted = {digest: chunk_references.references(disk.engine.view(), digest) for digest in named}
+    counted = {
+        digest: chunk_references.count_references(disk.engine.view(), digest) for digest in named
+    }
     assert counted == named
     assert disk.rows("refs") == len(named)
     assert set(disk.chunks.stored) == set(named)
-    assert chunk_references.list_numbers(disk.engine.view()) == []
+    assert chunk_references.pending_list_numbers(disk.engine.view()) == []
 
 
 def restart(disk: Disk) -> Disk:
     """Do what `ChunkSweep` does after a start, without a look at each folder."""
-    while now(Deferred.fromCoroutine(disk.records.reference_jobs.release_left())):
+    while now(Deferred.fromCoroutine(disk.records.reference_jobs.release_leftover())):
         pass
-    now(disk.records.discard(list(disk.chunks.stored)))
+    now(disk.records.discard_chunks(list(disk.chunks.stored)))
     return disk
 
 
@@ -126,7 +128,7 @@ def test_no_chunk_is_lost_or_orphaned_at_any_crash_point(work: list[Any]) -> Non
         chunks = [digest_of(content) for content in contents]
         if kind in ("put", "put beside", "merge", "hold"):
             for digest, content in zip(chunks, contents, strict=True):
-                disk.records.uses.add_upload(digest, b"%d" % number)
+                disk.records.pins.add_upload(digest, b"%d" % number)
                 disk.chunks.stored[digest] = content
         under_way.append(begin(disk, kind, key, str(number), chunks))
         for _ in range(min(steps, len(disk.steps.waiting))):
@@ -149,11 +151,11 @@ def begin(disk: Disk, kind: str, key: bytes, name: str, chunks: list[bytes]) -> 
     if kind == "merge":
         return records.merge(BUCKET_ID, key, long_record(name, *chunks))
     if kind == "hold":
-        return records.store_for_other("n2", BUCKET_ID, key, long_record(name, *chunks))
+        return records.store_fallback("n2", BUCKET_ID, key, long_record(name, *chunks))
     if kind == "drop":
-        found = records.hints.batch(disk.engine.view(), "n2", b"", 1000)
+        found = records.hints.read_batch(disk.engine.view(), "n2", b"", 1000)
         return records.drop_hints("n2", "me", [hint for _, hint in found])
-    return records.discard(chunks)
+    return records.discard_chunks(chunks)
 
 
 def many_chunks(disk: Disk, count: int = 60) -> list[bytes]:
@@ -200,7 +202,7 @@ def test_a_file_with_many_chunks_is_rejected_if_one_is_missing() -> None:
         assert error.digests == tuple(absent[:count])
     assert disk.read(b"k") == EMPTY
     assert disk.rows("refs") == 0
-    assert chunk_references.list_numbers(disk.engine.view()) == []
+    assert chunk_references.pending_list_numbers(disk.engine.view()) == []
     assert len(disk.chunks.stored) == 60, "the sender brings only the missing chunks"
 
 
@@ -215,7 +217,7 @@ def test_a_file_with_many_chunks_continues_if_its_sender_gives_up() -> None:
     second = disk.records.merge(BUCKET_ID, b"k", whole)
     disk.finish()
     assert now(second) == disk.read(b"k") == whole
-    last = read_fact(disk.engine.view(), chunk_references.LAST)
+    last = read_fact(disk.engine.view(), chunk_references.LAST_LIST_KEY)
     assert last == (1).to_bytes(8)
     check(disk)
 
@@ -234,7 +236,7 @@ def test_no_tombstone_is_purged_while_an_old_version_is_being_counted() -> None:
 
 def test_a_file_of_a_bucket_that_is_deleted_meanwhile_leaves_nothing() -> None:
     disk = SlowDisk()
-    gone = disk.records.buckets.gone
+    gone = disk.records.buckets.purged
     made = draft("1", b"", *many_chunks(disk))
     stored = disk.records.store_client_write(
         BUCKET_ID, b"k", made, actor="me", stamp=1, context=None
@@ -255,7 +257,7 @@ def test_references_are_counted_again_while_a_large_file_is_stored() -> None:
     recount = Recount(disk.engine)
     while step_recount(recount):
         disk.steps.step()
-    corrected = disk.records.submit(recount.correct, frees_space=True)
+    corrected = disk.records.submit(recount.apply_corrections, frees_space=True)
     disk.finish()
     now(merged)
     now(corrected)
@@ -268,7 +270,7 @@ def test_a_damaged_list_of_chunks_makes_the_next_start_count_again() -> None:
     for _ in range(9):
         disk.steps.step()
     again = disk.killed()
-    row = next(again.engine.view().scan("meta", chunk_references.DIGESTS))[0]
+    row = next(again.engine.view().scan("meta", chunk_references.DIGESTS_PREFIX))[0]
     again.engine.commit([frees_space(lambda txn: txn.put("meta", row, b"damaged"))])
     again = Disk(again)
     again.sweep()
@@ -294,7 +296,7 @@ def test_a_damaged_record_with_many_chunks_is_repaired() -> None:
     disk.merge(b"k", whole)
     row = next(disk.engine.view().scan("records", b""))[0]
     disk.engine.commit([frees_space(lambda txn: txn.put("records", row, b"damaged"))])
-    now(RowRepair(disk.records).mend(BUCKET_ID, b"k", whole))
+    now(RowRepair(disk.records).restore_record(BUCKET_ID, b"k", whole))
     assert disk.read(b"k") == whole
     again = Disk(disk)
     again.sweep()
@@ -306,12 +308,14 @@ def test_a_version_that_is_not_stored_needs_none_of_its_chunks() -> None:
     disk = Disk()
     chunks = [bytes([number]) * 32 for number in range(60)]
     old, deleted, newer = long_record("1", *chunks), Record({"by-1": 1}), record("2", stamp=9)
-    for store in (disk.records.merge, partial(disk.records.store_for_other, "n2")):
+    for store in (disk.records.merge, partial(disk.records.store_fallback, "n2")):
         disk.merge(b"k", deleted)
         assert now(store(BUCKET_ID, b"k", old)) == deleted
         disk.merge(b"l", newer)
         assert now(store(BUCKET_ID, b"l", old, latest=True)).versions == newer.versions
-        disk.records.buckets.gone.add(BUCKET_ID, "bucket", may_have_records=True)
+        disk.records.buckets.purged.add(BUCKET_ID, "bucket", may_have_records=True)
         assert now(store(BUCKET_ID, b"m", old)) == EMPTY
-        disk.records.buckets.gone.discard(BUCKET_ID)
-    assert disk.engine.view().get("meta", chunk_references.LAST) is None, "nothing was counted"
+        disk.records.buckets.purged.discard(BUCKET_ID)
+    assert disk.engine.view().get("meta", chunk_references.LAST_LIST_KEY) is None, (
+        "nothing was counted"
+    )

@@ -28,8 +28,8 @@ def filled(there: list[bytes], base: bytes = BASE) -> MemoryEngine:
 
     def write(txn: Transaction) -> None:
         for key in there:
-            row_keys.mark(txn, "records", base, key)
-            txn.put("records", row_keys.row(base, key), key[::-1] or b"-")
+            row_keys.put_markers(txn, "records", base, key)
+            txn.put("records", row_keys.row_key(base, key), key[::-1] or b"-")
 
     assert engine.commit([write]) == [None]
     return engine
@@ -45,9 +45,9 @@ def test_a_scan_visits_each_key_once_in_byte_order(
         start = there[len(start) % len(there)]
     if just_behind:
         start += b"\0"
-    found = list(row_keys.walk(view, "records", BASE, start))
+    found = list(row_keys.walk_keys(view, "records", BASE, start))
     assert found == [(key, key[::-1]) for key in sorted(there) if key >= start]
-    assert [key for key, _ in row_keys.walk(view, "records", BASE)] == sorted(there)
+    assert [key for key, _ in row_keys.walk_keys(view, "records", BASE)] == sorted(there)
 
 
 @given(st.lists(keys(), unique=True, max_size=10), st.lists(keys(), unique=True, max_size=10))
@@ -57,13 +57,13 @@ def test_the_keys_of_two_buckets_do_not_mix(one: list[bytes], other: list[bytes]
 
     def write(txn: Transaction) -> None:
         for key in other:
-            row_keys.mark(txn, "records", neighbour, key)
-            txn.put("records", row_keys.row(neighbour, key), b"other")
+            row_keys.put_markers(txn, "records", neighbour, key)
+            txn.put("records", row_keys.row_key(neighbour, key), b"other")
 
     engine.commit([write])
     view = engine.view()
-    assert [key for key, _ in row_keys.walk(view, "records", BASE)] == sorted(one)
-    assert [key for key, _ in row_keys.walk(view, "records", neighbour)] == sorted(other)
+    assert [key for key, _ in row_keys.walk_keys(view, "records", BASE)] == sorted(one)
+    assert [key for key, _ in row_keys.walk_keys(view, "records", neighbour)] == sorted(other)
 
 
 @given(st.lists(keys(), unique=True, min_size=1, max_size=10), st.data())
@@ -71,16 +71,16 @@ def test_a_scan_skips_deleted_keys(there: list[bytes], data: st.DataObject) -> N
     """The marker of a long key may stay behind."""
     gone = data.draw(st.sampled_from(there))
     engine = filled(there)
-    engine.commit([lambda txn: txn.delete("records", row_keys.row(BASE, gone))])
-    found = [key for key, _ in row_keys.walk(engine.view(), "records", BASE)]
+    engine.commit([lambda txn: txn.delete("records", row_keys.row_key(BASE, gone))])
+    found = [key for key, _ in row_keys.walk_keys(engine.view(), "records", BASE)]
     assert found == sorted(set(there) - {gone})
 
 
 @given(keys(), keys())
 def test_each_key_has_its_own_row_of_a_legal_length(one: bytes, other: bytes) -> None:
     for base in (BASE, BASE * 2):
-        assert (row_keys.row(base, one) == row_keys.row(base, other)) is (one == other)
-        assert len(row_keys.row(base, one)) < KEY_BYTES_MAX
+        assert (row_keys.row_key(base, one) == row_keys.row_key(base, other)) is (one == other)
+        assert len(row_keys.row_key(base, one)) < KEY_BYTES_MAX
 
 
 @given(st.binary(min_size=1, max_size=4), st.binary(max_size=6))

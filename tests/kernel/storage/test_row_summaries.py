@@ -20,7 +20,7 @@ from tests.support.disk import build_records
 from tests.support.memory_chunks import MemoryChunks
 
 BUCKET = b"bucket-1"
-ROW = row_keys.row(BUCKET, b"k")
+ROW = row_keys.row_key(BUCKET, b"k")
 CODEC = RECORD_ROWS["records"]
 
 
@@ -44,7 +44,7 @@ def test_pages_give_the_same_spans_as_the_whole_list(seed: int) -> None:
     record = Record({"n1": 3}, (long, short, small), {b"r" * 16: 5})
     data = CODEC.encode(ROW, record, rng.choice([ROW_FORMAT, PACKED_FORMAT]))
     assert CODEC.decode(ROW, data) == record
-    outline, said = CODEC.outline(ROW, data), memoryview(data)[SEAL_BYTES:]
+    outline, said = CODEC.read_summary(ROW, data), memoryview(data)[SEAL_BYTES:]
     assert outline is not None
     assert outline.record.versions == (long.strip(), short.strip(), small)
     for version in (long, short):
@@ -66,9 +66,9 @@ def test_pages_give_the_same_spans_as_the_whole_list(seed: int) -> None:
 def test_the_decoder_of_earlier_releases_reads_a_row_with_a_summary() -> None:
     record = Record({"n1": 1}, (version_with(random.Random(1), 1, 300, is_even=True),))
     data = CODEC.encode(ROW, record)
-    assert CODEC.outline(ROW, data) is not None
+    assert CODEC.read_summary(ROW, data) is not None
     assert msgspec.msgpack.decode(data[SEAL_BYTES:], type=Record) == record
-    assert CODEC.outline(row_keys.row(BUCKET, b"other"), data) is None
+    assert CODEC.read_summary(row_keys.row_key(BUCKET, b"other"), data) is None
 
 
 def test_no_damaged_byte_of_a_long_row_gives_a_wrong_response(tmp_path: Path) -> None:

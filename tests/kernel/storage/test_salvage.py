@@ -21,7 +21,7 @@ from dynamo.kernel.storage.records import actor_epochs, chunk_references
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.recount import needs_recount
 from dynamo.kernel.storage.salvage import replacement
-from dynamo.kernel.storage.salvage.inspection import inspect
+from dynamo.kernel.storage.salvage.inspection import inspect_data_file
 from dynamo.kernel.storage.salvage.replacement import RebuildInputs, replace_store
 from dynamo.kernel.storage.state.node_state import NodeState
 from tests.support.damage import BUCKET, damage_at_random, fill_store, overwrite, page_with
@@ -70,10 +70,10 @@ def named(data: Path, kind: str) -> set[bytes]:
 def check_seed(seed: int, data: Path, history: History) -> None:
     kind, is_alone = damage_at_random(data, Random(seed)), seed % 2 == 0
     damaged, told = data.read_bytes(), ""
-    if inspect(str(data), is_suspect=True).damage:
+    if inspect_data_file(str(data), is_suspect=True).damage:
         told, _ = rebuild(data, is_alone=is_alone)
         assert (data.with_name("damaged-1") / "data.mdb").read_bytes() == damaged
-        assert inspect(str(data), is_suspect=True).damage == ""
+        assert inspect_data_file(str(data), is_suspect=True).damage == ""
     lost, uncertain = named(data, "lost"), named(data, "uncertain")
     is_open_ended = "names are not known" in told or (told and not is_alone)
     with opened(data) as records:
@@ -87,10 +87,10 @@ def check_seed(seed: int, data: Path, history: History) -> None:
                 assert key in uncertain or is_open_ended, (kind, key)
                 assert found == EMPTY or found in states, (kind, key)
             for digest in found.chunk_digests() if found else ():
-                assert chunk_references.references(records.engine.view(), digest) == 1
+                assert chunk_references.count_references(records.engine.view(), digest) == 1
         assert not needs_recount(records.engine.view())
         assert records.engine.commit([delete_all]) == [None]
-    assert inspect(str(data), is_suspect=True).damage == ""
+    assert inspect_data_file(str(data), is_suspect=True).damage == ""
 
 
 def delete_all(txn: Transaction) -> None:
@@ -125,7 +125,7 @@ def test_a_rebuild_of_a_sound_store_gives_the_same_store_in_a_new_epoch(
             tables = [list(view.scan(table, b"")) for table in ("records", "refs", "graves")]
             return [tables, records.totals(), records.bucket_sizes()]
 
-    assert inspect(str(data), is_suspect=True).damage == ""
+    assert inspect_data_file(str(data), is_suspect=True).damage == ""
     before = contents()
     told, is_loss = rebuild(data)
     assert "No file is lost" in told
@@ -152,7 +152,7 @@ def test_a_bad_sector_costs_only_the_file_on_it(
 
     with monkeypatch.context() as patch:
         patch.setattr(os, "pread", fails)
-        assert "the disk cannot read page" in inspect(str(data)).damage
+        assert "the disk cannot read page" in inspect_data_file(str(data)).damage
         assert rebuild(data, is_alone=is_alone)[1] is is_alone
     assert named(data, "lost") == ({key} if is_alone else set())
     with opened(data) as records:
@@ -177,7 +177,7 @@ def test_a_corrupt_identity_is_dropped_and_the_files_stay(
 ) -> None:
     with opened(data) as records:
         records.engine.commit([lambda txn: txn.put("meta", b"actor", b"\x02sumsn1")])
-    assert "table meta is corrupt" in inspect(str(data)).damage
+    assert "table meta is corrupt" in inspect_data_file(str(data)).damage
     rebuild(data, is_alone=False)
     with opened(data) as records:
         state = NodeState(records.engine, records.committer)

@@ -5,15 +5,15 @@ from __future__ import annotations
 import pytest
 
 from dynamo.kernel.ring.layout.layout import Layout
-from dynamo.kernel.storage.disk.lmdb_file import Gap
+from dynamo.kernel.storage.disk.lmdb_file import UnreadableRange
 from dynamo.kernel.storage.records import hints, row_keys
-from dynamo.kernel.storage.salvage.rebuild import DERIVED, Rebuild
+from dynamo.kernel.storage.salvage.rebuild import DERIVED_TABLES, StoreRebuilder
 from dynamo.kernel.storage.salvage.replacement import RebuildInputs, finish_store
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.cluster import TestCluster
 
 BODY = b"b" * 5000
-LONG_KEY = "k" * (row_keys.SEGMENT + 10)
+LONG_KEY = "k" * (row_keys.SEGMENT_BYTES + 10)
 
 
 def held_copy(key: str) -> tuple[TestCluster, str, str]:
@@ -29,11 +29,11 @@ def held_copy(key: str) -> tuple[TestCluster, str, str]:
 def rebuild(cluster: TestCluster, name: str, damaged: str, is_lost) -> None:
     """Restart a node on a store that was rebuilt without some rows of one table."""
     tables, engine = cluster.nodes[name].engine.tables, MemoryEngine()
-    rebuilt = Rebuild(None, engine, is_alone=False, copies=3)
+    rebuilt = StoreRebuilder(None, engine, is_alone=False, copies=3)
     for table, rows in tables.items():
-        for row in rows.keys if table not in DERIVED else ():
+        for row in rows.keys if table not in DERIVED_TABLES else ():
             if table == damaged and is_lost(row):
-                rebuilt.gaps[table].append(Gap(row, row + b"\0", "its page is lost"))
+                rebuilt.gaps[table].append(UnreadableRange(row, row + b"\0", "its page is lost"))
             elif table == "meta":
                 rebuilt.meta[row] = rows.values[row]
             else:
@@ -52,7 +52,7 @@ def rebuild(cluster: TestCluster, name: str, damaged: str, is_lost) -> None:
         ("k", "hints", lambda row: True),
         (LONG_KEY, "hints", lambda row: True),
         ("k", "meta", lambda row: row.startswith(hints.TARGET_PREFIX)),
-        (LONG_KEY, "held", lambda row: row.endswith(row_keys.MARK)),
+        (LONG_KEY, "held", lambda row: row.endswith(row_keys.MARKER_BYTE)),
     ],
     ids=["the hint", "the hint of a long key", "the name of its target", "the marker of its key"],
 )

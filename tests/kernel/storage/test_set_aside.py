@@ -13,7 +13,7 @@ from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.transaction import sole_outcome
 from dynamo.kernel.storage.records import actor_epochs, set_aside
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
-from dynamo.kernel.storage.records.purge import forget_bucket
+from dynamo.kernel.storage.records.purge import purge_bucket_records
 from dynamo.kernel.storage.state import store_format
 from dynamo.kernel.wire.protocol import RELEASE_0_6, RELEASE_0_7
 from tests.kernel.storage import test_salvage
@@ -95,12 +95,12 @@ def test_a_key_can_be_set_aside_twice(cluster: TestCluster) -> None:
 def test_files_survive_the_recount_the_sweep_and_their_bucket(cluster, is_audit) -> None:
     node = cluster.nodes["n1"]
     bucket_id = node.buckets.get("b").bucket_id
-    cluster.wait(forget_bucket(node.records, bucket_id))
+    cluster.wait(purge_bucket_records(node.records, bucket_id))
     cluster.wait(
         node.records.submit(lambda txn, _: actor_epochs.request_recount(txn), frees_space=True)
     )
     node.drive.chunks[bytes(32)] = b"orphan"
-    node.records.chunks.is_doubted = is_audit
+    node.records.chunks.needs_audit = is_audit
     sweep(cluster)
     assert node.background.sweep.removed == 1
     assert_kept(cluster)
@@ -141,7 +141,7 @@ def test_discarding_frees_only_unused_chunks_and_lifts_the_barrier(cluster: Test
     view = view_of(cluster)
     assert not set_aside.has_rows(view)
     assert view.get("meta", store_format.SET_ASIDE_BARRIER) is None
-    assert store_format.format_of(view) <= store_format.USUAL
+    assert store_format.read_format(view) <= store_format.BASE_FORMAT
 
 
 def test_a_salvage_sees_the_files_of_a_retired_disk(tmp_path: Path) -> None:

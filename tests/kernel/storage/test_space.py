@@ -10,13 +10,13 @@ from twisted.internet.defer import succeed
 from dynamo.errors import StorageFull
 from dynamo.kernel.storage.disk import chunks as chunk_store
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
-from dynamo.runtime.worker_threads import run_here
+from dynamo.runtime.worker_threads import run_inline
 from tests.support.cluster import TestCluster
 from tests.support.disk import BUCKET_ID, Disk, draft, now
 
 
 def test_a_compressed_chunk_is_measured_on_the_disk_and_before_compression(tmp_path: Path) -> None:
-    chunks, data = FileChunks(tmp_path, run_here), b"text " * 30_001
+    chunks, data = FileChunks(tmp_path, run_inline), b"text " * 30_001
     chunks.before_compressing = lambda: succeed(None)
     now(chunks.write(digest_of(data), data))
     (file,) = tmp_path.glob("??/*")
@@ -28,7 +28,7 @@ def test_a_conversion_may_use_half_of_the_reserve(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(chunk_store, "bytes_free", lambda path: 100)
-    chunks = FileChunks(tmp_path, run_here, reserve_bytes=100)
+    chunks = FileChunks(tmp_path, run_inline, reserve_bytes=100)
     assert (chunks.free_bytes(), chunks.free_bytes(uses_reserve=True)) == (0, 50)
     now(chunks.write(digest_of(bytes(50)), bytes(50), uses_reserve=True))
     for size, uses_reserve in ((1, False), (51, True)):

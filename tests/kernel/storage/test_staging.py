@@ -17,7 +17,7 @@ from dynamo.kernel.storage.disk import bulk_sync, chunk_files
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
 from dynamo.kernel.storage.disk.staging import GROUP_CHUNKS
 from dynamo.kernel.storage.records.chunk_references import change_references
-from dynamo.runtime.worker_threads import Run, run_here
+from dynamo.runtime.worker_threads import Executor, run_inline
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.kernel.storage.test_chunks import count_all, file_of, files_in
 from tests.support.disk import Steps, build_records, now, sweep_chunks
@@ -35,7 +35,7 @@ class Store:
         patch.setattr(os, "rename", lambda *paths: (self.calls.append("rename"), rename(*paths)))
         self.restart()
 
-    def restart(self, run: Run = run_here) -> None:
+    def restart(self, run: Executor = run_inline) -> None:
         self.chunks = FileChunks(self.path, run)
         self.calls.clear()
 
@@ -68,7 +68,7 @@ def test_a_group_takes_one_sync_before_and_one_after_its_renames(store: Store) -
 def test_a_start_syncs_the_names_that_the_previous_process_has_left(store: Store) -> None:
     for digest in map(digest_of, (b"a", b"b", b"c")):
         file_of(store.path, digest).touch()
-    FileChunks(store.path, run_here)
+    FileChunks(store.path, run_inline)
     assert store.calls[-1] == "syncfs"
 
 

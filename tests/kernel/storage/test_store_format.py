@@ -8,7 +8,7 @@ from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.chunk_files import HAS_ZSTD
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.state.node_state import NodeState
-from dynamo.kernel.storage.state.store_format import FORMATS, format_of, raise_format
+from dynamo.kernel.storage.state.store_format import FORMATS, raise_format, read_format
 from tests.support.cluster import TestCluster
 from tests.support.disk import Disk, now
 
@@ -62,11 +62,11 @@ def test_the_format_is_raised_again_after_a_job_was_undone() -> None:
 @pytest.mark.parametrize("mark", [b"format %d" % (max(FORMATS) + 1), b"format 100", None])
 def test_a_store_of_a_later_release_is_rejected_and_stays_as_it_is(mark: bytes | None) -> None:
     disk = used_disk(mark)
-    commit = disk.engine.number()
+    commit = disk.engine.commit_number()
     with pytest.raises(StorageFault, match="written by a later release, use that one") as why:
         load(disk)
     assert "empty" not in str(why.value)
-    assert disk.engine.number() == commit
+    assert disk.engine.commit_number() == commit
 
 
 def test_rows_without_checksums_are_not_mistaken_for_corrupt_ones() -> None:
@@ -80,9 +80,9 @@ def test_rows_without_checksums_are_not_mistaken_for_corrupt_ones() -> None:
 def test_a_node_that_may_compress_raises_its_format_only_when_it_does(compress: bool) -> None:
     cluster = TestCluster(1)
     node = cluster.start("n1", node={"compress": compress})
-    assert format_of(node.engine.view()) <= 3
+    assert read_format(node.engine.view()) <= 3
     before_compressing = node.chunks.before_compressing
     assert (before_compressing is not None) is (compress and HAS_ZSTD)
     if before_compressing is not None:
         cluster.wait(before_compressing())
-        assert format_of(node.engine.view()) == 8
+        assert read_format(node.engine.view()) == 8

@@ -10,13 +10,13 @@ from unittest.mock import Mock
 import pytest
 
 from dynamo.config import ConfigError
-from dynamo.config.first_start import prepare
-from dynamo.config.verbatim import NOTE, is_verbatim
+from dynamo.config.first_start import prepare_secrets
+from dynamo.config.verbatim import VERBATIM_FILE, is_verbatim
 from dynamo.errors import DynamoError
 from dynamo.features.disks.retired_disk import find_retired
 from dynamo.features.multicore import directories
 from dynamo.features.multicore.directory_marker import OTHER_PARTS
-from dynamo.kernel.storage.disk.quarantine import DAMAGED, LOST_FILES, QUARANTINE, UNCLAIMED
+from dynamo.kernel.storage.disk.quarantine import DAMAGED_PREFIX, LOST_FILES, QUARANTINE, UNCLAIMED
 from dynamo.node import open_data_directory
 from dynamo.runtime import paths
 from tests.kernel.storage.test_directory_opening import config_of
@@ -58,12 +58,17 @@ def test_no_secret_is_generated(tmp_path: Path, part: str) -> None:
     config = config_of(tmp_path / "n1", "n1")
     make_unreadable(config.node.data_dir / part)
     with pytest.raises(OSError, match=LOOP):
-        prepare(config, Mock(side_effect=AssertionError))
+        prepare_secrets(config, Mock(side_effect=AssertionError))
 
 
 @pytest.mark.parametrize(
     "part",
-    ["store", f"store/{DAMAGED}1/{LOST_FILES}", f"chunks/{UNCLAIMED}", f"chunks/{QUARANTINE}"],
+    [
+        "store",
+        f"store/{DAMAGED_PREFIX}1/{LOST_FILES}",
+        f"chunks/{UNCLAIMED}",
+        f"chunks/{QUARANTINE}",
+    ],
 )
 def test_a_directory_that_may_have_quarantined_data_is_not_erased(
     tmp_path: Path, part: str
@@ -76,7 +81,7 @@ def test_a_directory_that_may_have_quarantined_data_is_not_erased(
 
 def test_a_process_with_an_unreadable_store_is_not_forgotten(tmp_path: Path) -> None:
     make_unreadable(tmp_path / "process-2/store")
-    assert directories.find_used(tmp_path) == {1}
+    assert directories.find_used_indexes(tmp_path) == {1}
 
 
 def test_a_salvage_does_not_silently_skip_a_directory(tmp_path: Path) -> None:
@@ -88,7 +93,7 @@ def test_a_salvage_does_not_silently_skip_a_directory(tmp_path: Path) -> None:
 def test_an_unreadable_list_of_verbatim_settings_does_not_change_a_secret(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (tmp_path / NOTE).touch()
+    (tmp_path / VERBATIM_FILE).touch()
     monkeypatch.setattr(Path, "read_text", Mock(side_effect=PermissionError))
     with pytest.raises(ConfigError, match="cannot be read"):
         is_verbatim(tmp_path, "cluster.secret")

@@ -18,7 +18,7 @@ from dynamo.errors import (
     NoSuchBucket,
     NotReady,
     Overloaded,
-    PeerBroke,
+    PeerProtocolError,
     QuorumNotMet,
     StorageFault,
     StorageFull,
@@ -257,21 +257,21 @@ def test_an_envelope_names_the_sender(
 ) -> None:
     """The operations in it are the same as without an envelope."""
     origin = MessageOrigin(name, 7, "boot", commit)
-    assert PEER_MESSAGES.requests.open(encode_batch(ops, origin)) == (origin, ops)
-    assert PEER_MESSAGES.replies.open(encode_batch(replies, origin)) == (origin, replies)
-    assert PEER_MESSAGES.requests.open(encode_batch(ops)) == (None, ops)
+    assert PEER_MESSAGES.requests.decode(encode_batch(ops, origin)) == (origin, ops)
+    assert PEER_MESSAGES.replies.decode(encode_batch(replies, origin)) == (origin, replies)
+    assert PEER_MESSAGES.requests.decode(encode_batch(ops)) == (None, ops)
     assert decode_ops(encode_batch(ops, origin)) == ops
 
 
 @pytest.mark.parametrize("decode", [decode_ops, decode_replies])
 def test_a_malformed_batch_is_the_peers_fault(decode: Any) -> None:
-    """The decoder raises `PeerBroke` and no other exception."""
+    """The decoder raises `PeerProtocolError` and no other exception."""
 
     @given(st.lists(OPS, min_size=1, max_size=2), st.binary(max_size=20), st.integers(0, 200))
     def check(ops: list[Any], noise: bytes, at: int) -> None:
         data = encode_batch(ops)
         for bad in (data[: at % len(data)], data + b"\0", b"\x02" + data[1:], b""):
-            with pytest.raises(PeerBroke):
+            with pytest.raises(PeerProtocolError):
                 decode(bad)
         for maybe in (
             noise,
@@ -279,19 +279,19 @@ def test_a_malformed_batch_is_the_peers_fault(decode: Any) -> None:
             batches.FORMAT + noise,
             data[:at] + noise + data[at:],
         ):
-            with suppress(PeerBroke):
+            with suppress(PeerProtocolError):
                 decode(maybe)
 
     check()
     for head in (b"", b"\x91\x93\x05\xa0", b"\x91\x94\x02\x80\x90", b"\x91\x93\x02\x80"):
-        with pytest.raises(PeerBroke):
+        with pytest.raises(PeerProtocolError):
             decode(batches.FORMAT + head + NESTED)
 
 
 @given(st.binary(max_size=30))
 def test_a_malformed_hello_is_the_peers_fault(noise: bytes) -> None:
     for bad in (noise, b"[" * 100_000, b'{"name": "n1"}', b'{"x":' * 100_000):
-        with pytest.raises(PeerBroke):
+        with pytest.raises(PeerProtocolError):
             node_info.decode_hello(bad)
 
 
@@ -322,7 +322,7 @@ def test_an_error_keeps_its_type_and_data_over_the_network(error: Any) -> None:
 def test_an_unknown_kind_of_error_is_the_peers_fault() -> None:
     """A newer node may send errors that this version does not know."""
     error = error_codec.decode_error("n2", peer_messages.ErrorReply("new_kind", "something"))
-    assert isinstance(error, PeerBroke)
+    assert isinstance(error, PeerProtocolError)
     assert error.peer == "n2"
 
 

@@ -26,7 +26,7 @@ def test_the_highest_commit_of_each_start_is_kept(said: list[MessageOrigin]) -> 
     sightings = CommitWatermarks()
     for origin in said:
         sightings.record_message(origin)
-    told = {name: sightings.seen_of(name) for name in ("n1", "n2")}
+    told = {name: sightings.watermarks_of(name) for name in ("n1", "n2")}
     for name in ("n1", "n2"):
         for boot in ("a", "b", "c"):
             commits = [o.commit for o in said if (o.name, o.boot) == (name, boot)]
@@ -38,7 +38,7 @@ def test_only_the_last_starts_are_remembered() -> None:
     sightings = CommitWatermarks()
     for number in range(BOOTS_MAX + 2):
         sightings.record_message(MessageOrigin("n1", 1, str(number), number))
-    assert [o.boot for o in sightings.seen_of("n1")] == ["2", "3", "4", "5"]
+    assert [o.boot for o in sightings.watermarks_of("n1")] == ["2", "3", "4", "5"]
 
 
 def test_a_disk_below_a_commit_that_peers_saw_was_rolled_back() -> None:

@@ -32,7 +32,7 @@ RELEASED = {
 }
 """The hash of each part of the table that a release has. Only a new name for a class or a field may
 change one."""
-REQUESTS = [kind for kind in PEER_MESSAGES.kinds if issubclass(kind, PeerRequest)]
+REQUESTS = [kind for kind in PEER_MESSAGES.message_types if issubclass(kind, PeerRequest)]
 
 
 def read_table() -> dict[str, list[str]]:
@@ -92,7 +92,7 @@ def test_later_requests_are_not_sent_to_older_members() -> None:
 
 def test_node_knows_every_message_and_request_class() -> None:
     defined = {struct for struct in encoded_structs() if issubclass(struct, PeerMessage)}
-    assert defined == set(PEER_MESSAGES.kinds), "Add it to `MESSAGES` in its module."
+    assert defined == set(PEER_MESSAGES.message_types), "Add it to `MESSAGES` in its module."
     assert [kind for kind in REQUESTS if not hasattr(kind, "lane")] == []
 
 

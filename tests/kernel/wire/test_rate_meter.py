@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.kernel.background.admission import EVERY_S, WINDOW_S, RateMeter
+from dynamo.kernel.background.admission import SAMPLE_INTERVAL_S, WINDOW_S, RateMeter
 
 looks = st.lists(st.tuples(st.floats(0, 5) | st.floats(0, 100), st.integers(0, 1000)), max_size=80)
 
@@ -30,7 +30,7 @@ def test_growth_older_than_a_minute_is_forgotten() -> None:
 
 @given(looks, st.floats(0, 200))
 def test_the_rate_is_close_to_the_exact_one(steps: list[tuple[float, int]], later: float) -> None:
-    """Counts less than `EVERY_S` apart are combined. So the result may include the growth of one
+    """Counts less than `SAMPLE_INTERVAL_S` apart are combined. So the result may include the growth of one
     more such period."""
     now, count = 0.0, 0
     rate, kept = RateMeter(0.0, 0), [(0.0, 0)]
@@ -43,8 +43,8 @@ def test_the_rate_is_close_to_the_exact_one(steps: list[tuple[float, int]], late
     def before(edge: float) -> int:
         return max((c for at, c in kept if at <= edge), default=0)
 
-    span = min(max(now, EVERY_S), WINDOW_S)
-    least, most = count - before(now - WINDOW_S), count - before(now - WINDOW_S - EVERY_S)
+    span = min(max(now, SAMPLE_INTERVAL_S), WINDOW_S)
+    least, most = count - before(now - WINDOW_S), count - before(now - WINDOW_S - SAMPLE_INTERVAL_S)
     assert least / span - 1e-9 <= rate.per_second(now) <= most / span + 1e-9
 
 
@@ -54,4 +54,4 @@ def test_only_a_few_counts_are_kept(apart: float) -> None:
     rate = RateMeter(0.0, 0)
     for i in range(1000):
         rate.add_count(i * apart, i)
-    assert len(rate._samples) <= 2 * WINDOW_S / EVERY_S + 3
+    assert len(rate._samples) <= 2 * WINDOW_S / SAMPLE_INTERVAL_S + 3

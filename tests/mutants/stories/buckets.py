@@ -81,7 +81,7 @@ def a_node_writes_before_it_hears_that_the_bucket_was_made_again(s, a, b, c):
 @shows("deleted-bucket-not-restored", size=3)
 def a_node_that_is_cut_off_writes_after_the_deletion(s, a, b, c, *, then=lambda: None):
     s.cut(c)
-    s.until(lambda: not any(s.view(c).is_healthy(n) or s.view(c).is_doubtful(n) for n in (a, b)))
+    s.until(lambda: not any(s.view(c).is_healthy(n) or s.view(c).is_suspected(n) for n in (a, b)))
     s.delete_bucket(a)
     then()
     s.run(5)

@@ -230,9 +230,9 @@ def one_host_is_left_for_two_copies(s, a):
 def a_host_starts_with_fewer_processes(s):
     """The second process only hands over its data, and then ends."""
     s.stop("n2")
-    s.world.counts["n2"] = 1
+    s.world.process_counts["n2"] = 1
     for process in ("n2", "n2/2"):
-        s.world.reweigh(process, 1.0)
+        s.world.set_weight(process, 1.0)
     s.start("n2")
     s.run(20)
     members = s.ask("/v1/cluster", at="n1")["members"]

@@ -16,7 +16,7 @@ from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.shell import BUCKET, Cluster
-from dynamo.sim.world.reactor import current
+from dynamo.sim.world.reactor import current_machine
 from dynamo.sim.world.world import API_PORT
 
 STORIES: dict[str, Callable[[], None]] = {}
@@ -81,7 +81,9 @@ class Stage(Cluster):
         """Send a request without waiting. Return a list that will get the answer."""
         got: list = []
         place = (self.world.hosts[at].machine.ip, API_PORT)
-        self._client.ask(place, request, seconds=patience_s, ending="close").addCallback(got.append)
+        self._client.send(place, request, timeout_s=patience_s, ending="close").addCallback(
+            got.append
+        )
         return got
 
     def answer(self, at: str, request: bytes):
@@ -94,8 +96,8 @@ class Stage(Cluster):
         return self.answer(at, writing(body, **how)).status
 
     def read(self, at: str, key: str = "k", **options):
-        """Return the sorted bodies of a file, or `REFUSED`."""
-        answer = self.answer(at, self._on(b"GET", key, options))
+        """Return the sorted bodies of a file, or `REFUSED_STATUSES`."""
+        answer = self.answer(at, self._object_request(b"GET", key, options))
         if answer.status == 200:
             return [answer.body.decode(errors="replace")]
         if answer.status == 300:
@@ -111,7 +113,7 @@ class Stage(Cluster):
         return self._call(at, b"PUT", f"/v1/buckets/{name}", properties)
 
     def delete_bucket(self, at: str, *headers) -> int:
-        request = requests.fields(b"/delete/bucket/", name=BUCKET)
+        request = requests.post_fields(b"/delete/bucket/", name=BUCKET)
         lines = b"".join(b"\r\n%s: %s" % header for header in headers)
         return self.answer(at, request.replace(b"\r\n", lines + b"\r\n", 1)).status
 
@@ -165,7 +167,7 @@ class Stage(Cluster):
 
         def knows(view, name: str) -> bool:
             is_up = name in self.world.running()
-            return view.is_healthy(name) == is_up and not view.is_doubtful(name)
+            return view.is_healthy(name) == is_up and not view.is_suspected(name)
 
         def is_agreed() -> bool:
             views = map(self.view, self.world.running())
@@ -201,7 +203,7 @@ class Stage(Cluster):
         """Let such requests wait for `deliver` from now on."""
         self._rules.insert(0, (kinds, by, to, True))
 
-    def mend(self) -> None:
+    def restore_record(self) -> None:
         """Let all new requests pass."""
         self._rules.clear()
 
@@ -223,11 +225,15 @@ class Stage(Cluster):
 
         def intercept(replica, op):
             for kinds, by, to, is_held in self._rules:
-                if type(op) in kinds and by in ("", current[0]) and to in ("", replica.name):
+                if (
+                    type(op) in kinds
+                    and by in ("", current_machine[0])
+                    and to in ("", replica.name)
+                ):
                     if not is_held:
                         return fail(PeerUnreachable(replica.name, "did not get the request"))
-                    late, reactor = Deferred(), self.world.hosts[current[0]].reactor
-                    self.held.append(partial(reactor.soon, send, replica, op, late))
+                    late, reactor = Deferred(), self.world.hosts[current_machine[0]].reactor
+                    self.held.append(partial(reactor.call_soon, send, replica, op, late))
                     return late
             return call(replica, op)
 
@@ -245,4 +251,4 @@ def writing(body: str | None, *, key="k", context="", attempt=0, **options) -> b
         headers += [(b"amz-sdk-invocation-id", b"1"), (b"amz-sdk-request", b"attempt=%d" % attempt)]
     told = {name: str(value) for name, value in options.items()}
     method = b"DELETE" if body is None else b"PUT"
-    return requests.on_object(method, BUCKET, key, told, headers, (body or "").encode())
+    return requests.object_request(method, BUCKET, key, told, headers, (body or "").encode())

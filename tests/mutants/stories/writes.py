@@ -144,7 +144,7 @@ def a_node_deletes_a_file_that_it_has_missed(s, a, b):
 
 @shows("latest-by-own-clock", size=2, conflicts="latest")
 def a_node_whose_clock_is_behind_has_missed_a_write(s, a, b):
-    s.world.hosts[b].wall.jump(30)
+    s.world.hosts[b].wall_clock.jump(30)
     s.lose(Merge, to=a)
     s.put("k", "old", at=b, w=1)
     s.put("k", "new", at=a)
@@ -166,7 +166,7 @@ def a_client_deletes_a_version_that_most_owners_lack(s, a, b, c, d):
 @shows("stamp-below-what-it-replaces", size=2, conflicts="latest")
 def the_last_write_has_the_stamp_of_a_clock_that_is_far_ahead(s, a, b):
     nothing = s.get("k").context
-    s.world.hosts[b].wall.jump(86_400)
+    s.world.hosts[b].wall_clock.jump(86_400)
     s.put("k", "old", at=b)
     s.down(b)
     s.write(a, "new", context=nothing, w=1)
@@ -175,7 +175,7 @@ def the_last_write_has_the_stamp_of_a_clock_that_is_far_ahead(s, a, b):
 
 @shows("conditional-write-ignored", size=1)
 def a_bucket_with_siblings_gets_a_condition(s, a):
-    request = requests.on_object(b"PUT", BUCKET, "k", {}, [(b"If-None-Match", b"*")], b"x")
+    request = requests.object_request(b"PUT", BUCKET, "k", {}, [(b"If-None-Match", b"*")], b"x")
     expect(s.answer(a, request).status, 501)
 
 

@@ -14,10 +14,10 @@ import click
 
 from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import Failure
-from dynamo.client.login import read_login, read_piped, store_login
-from dynamo.client.node_client import NodeClient, quoted
+from dynamo.client.login import read_login, read_piped_line, store_login
+from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.client.option_types import DURATION
-from dynamo.client.paths import STORED_PATH, StoredPath, read_path
+from dynamo.client.paths import STORED_PATH, StoredPath, parse_path
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import print_table
 from dynamo.features.access.commands.key_import import import_keys
@@ -30,7 +30,7 @@ from dynamo.features.access.commands.key_lookup import (
 )
 from dynamo.features.access.commands.key_policy import check, policy
 from dynamo.text.keys import join_key
-from dynamo.text.phrases import moment, names, printable, span
+from dynamo.text.phrases import printable, render_duration, render_names, render_time
 from dynamo.text.timestamps import read_deadline
 
 RIGHTS = {
@@ -57,7 +57,11 @@ def with_grant_options(callback: Callable[..., Any]) -> Callable[..., Any]:
 def _read_secret(ctx: click.Context, param: click.Parameter, text: str | None) -> str | None:
     if text != "-":
         return text
-    return click.prompt("Secret", hide_input=True, err=True) if sys.stdin.isatty() else read_piped()
+    return (
+        click.prompt("Secret", hide_input=True, err=True)
+        if sys.stdin.isatty()
+        else read_piped_line()
+    )
 
 
 with_secret = click.option(
@@ -77,7 +81,7 @@ command.add_command(policy)
 command.add_command(check)
 
 
-def _read_end(text: str, now: float) -> str:
+def _read_expiry(text: str, now: float) -> str:
     """Parse --expires into an RFC 3339 timestamp."""
     try:
         seconds = read_deadline(text, now, is_local=True) / 1000
@@ -108,10 +112,10 @@ def make(
     **rights: tuple[str],
 ) -> None:
     """Create an access key and print it. NAME is a display name."""
-    expires_at = None if expires is None else _read_end(expires, session.timing.wall())
+    expires_at = None if expires is None else _read_expiry(expires, session.timing.wall())
     client = session.client()
     grants = list(_read_grants(rights))
-    _check_new(client, name, key_id, [path for path, _ in grants])
+    _check_new_key(client, name, key_id, [path for path, _ in grants])
     body: dict[str, Any] = {"name": name, "create_buckets": create_buckets}
     optional_fields = {
         "email": email or None,
@@ -121,10 +125,10 @@ def make(
     }
     body |= {field: value for field, value in optional_fields.items() if value is not None}
     # A retry could create a second key.
-    new_key = client.ask("POST", "/v1/keys", body=body, repeat=False).json()
+    new_key = client.request("POST", "/v1/keys", body=body, repeat=False).json()
     quoted_id = shlex.quote(new_key["id"])
     try:
-        _allow(client, new_key["id"], grants)
+        _add_grants(client, new_key["id"], grants)
     except Failure as failure:
         advice = f"The key is not usable. `dynamo key rm {quoted_id}` removes it."
         if secret is not None:
@@ -135,7 +139,7 @@ def make(
             new_key |= find_key(client, new_key["id"])
         click.echo(json.dumps(new_key, ensure_ascii=False))
     else:
-        _show(new_key, is_chosen=secret is not None)
+        _print_key(new_key, is_user_supplied=secret is not None)
     if not session.login.has_credentials:
         # The request succeeded without an admin token, so the node's access is open.
         click.echo(
@@ -151,26 +155,28 @@ def make(
         )
 
 
-def _check_new(client: NodeClient, name: str, key_id: str | None, paths: list[StoredPath]) -> None:
+def _check_new_key(
+    client: NodeClient, name: str, key_id: str | None, paths: list[StoredPath]
+) -> None:
     """Raise `Failure` if a bucket is missing. Warn if another key has this name."""
     for path in paths:
         if path.bucket != ALL:
-            client.ask("GET", f"/v1/buckets/{quoted(path.bucket)}")
+            client.request("GET", f"/v1/buckets/{quote_segment(path.bucket)}")
     namesake_ids = [
         key["id"] for key in fetch_keys(client) if key["name"] == name and key["id"] != key_id
     ]
     if name and namesake_ids:
         click.echo(
-            f"The name {printable(name)} is also used by {printable(names(namesake_ids))}, so "
-            "commands must now refer to these keys by ID. To replace a key's secret instead, use "
-            "`dynamo key rotate`.",
+            f"The name {printable(name)} is also used by "
+            f"{printable(render_names(namesake_ids))}, so commands must now refer to these "
+            "keys by ID. To replace a key's secret instead, use `dynamo key rotate`.",
             err=True,
         )
 
 
-def _show(key: Json, *, is_chosen: bool) -> None:
+def _print_key(key: Json, *, is_user_supplied: bool) -> None:
     """Print a key. A user-supplied secret is omitted, to keep it out of logs."""
-    if is_chosen:
+    if is_user_supplied:
         template = printable(join_key(key["id"], "SECRET"))
         click.echo(
             f"The key is ready. Pass it to `dynamo login` or DYNAMO_KEY as {template}.", err=True
@@ -205,14 +211,14 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
     """
     client = session.client()
     access_key = find_key(client, key)
-    expiry = f"after {span(overlap)}" if overlap else "immediately"
+    expiry = f"after {render_duration(overlap)}" if overlap else "immediately"
     if not overlap:
         confirm(f"Rotate the key {_name_and_id(access_key)}? Its old secret expires {expiry}.", yes)
     body = {"secret": secret, "overlap": overlap or 0}
     # A retry would rotate again, and invalidate the secret that clients still use.
-    path = f"/v1/keys/{quoted(access_key['id'])}/rotate"
+    path = f"/v1/keys/{quote_segment(access_key['id'])}/rotate"
     try:
-        response = client.ask("POST", path, body=body, repeat=False)
+        response = client.request("POST", path, body=body, repeat=False)
     except Failure as failure:
         if failure.is_outcome_unknown and overlap:
             failure.add_advice(
@@ -223,9 +229,9 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
     new_key = response.json()
     saved_login = read_login()
     if session.as_json:
-        session.print_answer(response)
+        session.print_response(response)
     else:
-        _show(new_key, is_chosen=secret is not None)
+        _print_key(new_key, is_user_supplied=secret is not None)
         click.echo(f"The old secret expires {expiry}.", err=True)
     if saved_login == session.login and saved_login.key.startswith(join_key(new_key["id"], "")):
         store_login(saved_login._replace(key=join_key(new_key["id"], new_key["secret"])))
@@ -243,7 +249,7 @@ def allow(session: Session, key: str, **rights: tuple[str]) -> None:
         raise click.UsageError("Specify a permission, such as --read photos.")
     client = session.client()
     access_key = find_key(client, key)
-    _allow(client, access_key["id"], grants)
+    _add_grants(client, access_key["id"], grants)
     if access_key.get("policy"):
         click.echo("The key's policy may still deny access. See `dynamo key check`.", err=True)
 
@@ -259,10 +265,10 @@ def disallow(session: Session, key: str, place: str) -> None:
     buckets.
     """
     client = session.client()
-    path = read_path(place)
+    path = parse_path(place)
     query = {"prefix": path.key} if path.key else None
     key_id = find_key(client, key)["id"]
-    client.ask("DELETE", _grants_path(client, path.bucket, key_id), query)
+    client.request("DELETE", _grants_path(client, path.bucket, key_id), query)
     # Show the remaining grants: a mistyped prefix removes nothing, and a bucket's creator stays its
     # owner.
     access_key = find_key(client, key_id)
@@ -285,28 +291,30 @@ def revoke(session: Session, key: str, yes: bool) -> None:
     access_key = find_key(client, key)
     confirm(f"Revoke the key {_name_and_id(access_key)}? Its clients will lose access.", yes)
     # The key existed a moment ago, so a 404 means that an earlier attempt revoked it.
-    response = client.ask("DELETE", f"/v1/keys/{quoted(access_key['id'])}", accept=(404,))
+    response = client.request(
+        "DELETE", f"/v1/keys/{quote_segment(access_key['id'])}", accept=(404,)
+    )
     revocation = response.json()
     message = ""
     if response.status == 200:
         members = revocation.get("known_to", ())
         verb = "rejects" if len(members) == 1 else "reject"
-        message = f"{names(members)} {verb} the key from now on."
+        message = f"{render_names(members)} {verb} the key from now on."
     if revocation.get("unknown_to"):
         message += (
-            f" {names(revocation['unknown_to'])} cannot be reached, and will apply the revocation "
-            "later."
+            f" {render_names(revocation['unknown_to'])} cannot be reached, and will apply the "
+            "revocation later."
         )
-    session.print_or_say(response, message)
+    session.report_result(response, message)
 
 
 @command.command("ls")
 @with_cluster
-def listed(session: Session) -> None:
+def list_keys(session: Session) -> None:
     """List all keys and their permissions."""
-    response = session.client().ask("GET", "/v1/keys")
+    response = session.client().request("GET", "/v1/keys")
     if session.as_json:
-        session.print_answer(response)
+        session.print_response(response)
         return
     keys = response.json()["keys"]
     if not keys:
@@ -317,15 +325,15 @@ def listed(session: Session) -> None:
         (
             key["name"],
             key["id"],
-            "never" if key["expires"] is None else moment(key["expires"], now),
-            _summarize(key),
+            "never" if key["expires"] is None else render_time(key["expires"], now),
+            _summarize_permissions(key),
         )
         for key in keys
     ]
     print_table(("NAME", "ID", "EXPIRES", "PERMISSIONS"), rows)
 
 
-def _summarize(key: Json) -> str:
+def _summarize_permissions(key: Json) -> str:
     if key.get("disabled"):
         return "disabled"
     documents = key["policy"]["documents"] if key.get("policy") else ()
@@ -337,7 +345,7 @@ def _read_grants(rights: Mapping[str, Iterable[str]]) -> Iterable[tuple[StoredPa
     """Yield a (path, permission) pair for each --read, --write and --owner option."""
     for right, path_texts in rights.items():
         for text in path_texts:
-            path = read_path(text)
+            path = parse_path(text)
             if right == "owner" and path.key:
                 raise click.UsageError(
                     f"Ownership applies to a whole bucket. Use --owner {path.bucket}."
@@ -345,17 +353,17 @@ def _read_grants(rights: Mapping[str, Iterable[str]]) -> Iterable[tuple[StoredPa
             yield path, right
 
 
-def _allow(client: NodeClient, key_id: str, grants: Iterable[tuple[StoredPath, str]]) -> None:
+def _add_grants(client: NodeClient, key_id: str, grants: Iterable[tuple[StoredPath, str]]) -> None:
     for target, right in grants:
         path = _grants_path(client, target.bucket, key_id)
-        client.ask("PUT", path, body={"right": right, "prefix": target.key or None})
+        client.request("PUT", path, body={"right": right, "prefix": target.key or None})
 
 
 def _grants_path(client: NodeClient, bucket: str, key_id: str) -> str:
-    path = f"/v1/buckets/{quoted(bucket)}"
-    if bucket == ALL and client.ask("GET", path, accept=(404,)).status == 404:
-        return f"/v1/keys/{quoted(key_id)}/rights"
-    return f"{path}/keys/{quoted(key_id)}"
+    path = f"/v1/buckets/{quote_segment(bucket)}"
+    if bucket == ALL and client.request("GET", path, accept=(404,)).status == 404:
+        return f"/v1/keys/{quote_segment(key_id)}/rights"
+    return f"{path}/keys/{quote_segment(key_id)}"
 
 
 def _name_and_id(key: Json) -> str:

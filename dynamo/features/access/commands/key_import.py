@@ -8,8 +8,8 @@ from zipfile import BadZipFile, ZipFile
 
 import click
 
-from dynamo.client.failure import WRONG_USE, Failure
-from dynamo.client.node_client import NodeClient, quoted
+from dynamo.client.failure import EXIT_USAGE, Failure
+from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import print_table
 from dynamo.features.access.commands.key_lookup import (
@@ -20,11 +20,11 @@ from dynamo.features.access.commands.key_lookup import (
 )
 from dynamo.features.access.commands.minio_export import (
     ExportedKey,
-    list_external,
+    list_external_users,
     list_keys,
     read_export,
 )
-from dynamo.text.phrases import format_count, names, printable
+from dynamo.text.phrases import format_count, printable, render_names
 
 _DIFFERENCES = (
     "Unlike in MinIO, a Deny in a bucket policy also applies to access keys. ACL headers are "
@@ -33,7 +33,7 @@ _DIFFERENCES = (
 
 
 @dataclass
-class _Report:
+class _ImportReport:
     """The import result for one key. Any entry in `problems` makes the command fail."""
 
     id: str
@@ -71,7 +71,7 @@ def import_keys(
     root_users = (
         [root_user] if root_user else [name for name, key in existing_keys.items() if _is_root(key)]
     )
-    keys, external_users = _read(file, root_users)
+    keys, external_users = _read_export_file(file, root_users)
     if not keep_missing:
         imported_ids = {name for name, key in existing_keys.items() if key.get("imported")}
         missing_ids = sorted(imported_ids - {key.id for key in keys})
@@ -79,20 +79,20 @@ def import_keys(
             ExportedKey(name, disabled="it is no longer in the export") for name in missing_ids
         ]
     if not session.as_json:
-        print_table(("ID", "POLICIES"), [(key.id, _describe(key)) for key in keys])
+        print_table(("ID", "POLICIES"), [(key.id, _describe_policies(key)) for key in keys])
     click.echo(f"Warning: {_DIFFERENCES}", err=True)
     warn_if_open(client)
     if keys:
         confirm(f"Import {format_count(len(keys), 'key')}?", yes)
     problems = ["LDAP and OpenID identities are not supported."]
-    reports = [_printed(_Report(name, problems=problems)) for name in external_users]
+    reports = [_print_report(_ImportReport(name, problems=problems)) for name in external_users]
     for key in keys:
         report = (
-            _disable(client, key)
+            _disable_key(client, key)
             if key.disabled
-            else _import(client, key, existing_keys.get(key.id))
+            else _import_key(client, key, existing_keys.get(key.id))
         )
-        reports.append(_printed(report))
+        reports.append(_print_report(report))
     if session.as_json:
         click.echo(json.dumps({"keys": [*map(asdict, reports)], "warnings": [_DIFFERENCES]}))
     outcomes = [report.outcome for report in reports]
@@ -100,19 +100,19 @@ def import_keys(
     click.echo(f"Keys: {counts or 'none in the export'}.", err=True)
     if failed_ids := [report.id for report in reports if report.problems]:
         raise Failure(
-            f"The permissions of {printable(names(failed_ids))} differ from MinIO's. "
+            f"The permissions of {printable(render_names(failed_ids))} differ from MinIO's. "
             "`dynamo key policy KEY FILE` sets another policy."
         )
 
 
-def _read(file: str, root_users: list[str]) -> tuple[list[ExportedKey], list[str]]:
+def _read_export_file(file: str, root_users: list[str]) -> tuple[list[ExportedKey], list[str]]:
     try:
         with ZipFile(file) as archive:
             export = read_export(archive)
-        return list(list_keys(export, root_users)), list_external(export)
+        return list(list_keys(export, root_users)), list_external_users(export)
     except (OSError, BadZipFile, KeyError, ValueError, TypeError, AttributeError, RecursionError):
         message = f"{printable(file)} is not a file of `mc admin cluster iam export`."
-        raise Failure(message, WRONG_USE) from None
+        raise Failure(message, EXIT_USAGE) from None
 
 
 def _is_root(key: Json) -> bool:
@@ -120,14 +120,14 @@ def _is_root(key: Json) -> bool:
     return owns_all and not (key.get("imported") or key.get("policy") or key.get("disabled"))
 
 
-def _describe(key: ExportedKey) -> str:
+def _describe_policies(key: ExportedKey) -> str:
     if key.disabled:
         return f"disabled: {key.disabled}"
     limit = ", limited by a session policy" if key.session_policy else ""
     return (", ".join(key.policies) or "none") + limit
 
 
-def _printed(report: _Report) -> _Report:
+def _print_report(report: _ImportReport) -> _ImportReport:
     for warning in report.warnings:
         click.echo(printable(f"Warning: {report.id}: {warning}"), err=True)
     for problem in report.problems:
@@ -135,29 +135,29 @@ def _printed(report: _Report) -> _Report:
     return report
 
 
-def _disable(client: NodeClient, key: ExportedKey) -> _Report:
-    path = f"/v1/keys/{quoted(key.id)}/disable"
-    response = client.ask("POST", path, body={"secret": key.secret}, accept=(400, 404, 409))
+def _disable_key(client: NodeClient, key: ExportedKey) -> _ImportReport:
+    path = f"/v1/keys/{quote_segment(key.id)}/disable"
+    response = client.request("POST", path, body={"secret": key.secret}, accept=(400, 404, 409))
     if response.status == 204:
-        return _Report(key.id, "disabled", [f"Disabled, because {key.disabled}."])
+        return _ImportReport(key.id, "disabled", [f"Disabled, because {key.disabled}."])
     if response.json()["code"] == "no_such_key":
-        return _Report(key.id, "skipped", [f"Not imported, because {key.disabled}."])
+        return _ImportReport(key.id, "skipped", [f"Not imported, because {key.disabled}."])
     problem = f"Not disabled here, although {key.disabled}. {response.json()['detail']}"
-    return _Report(key.id, problems=[problem])
+    return _ImportReport(key.id, problems=[problem])
 
 
-def _import(client: NodeClient, key: ExportedKey, existing_key: Json | None) -> _Report:
+def _import_key(client: NodeClient, key: ExportedKey, existing_key: Json | None) -> _ImportReport:
     field_names = ("secret", "user", "policies", "session_policy", "expires")
     body = {name: getattr(key, name) for name in field_names}
-    path = f"/v1/keys/{quoted(key.id)}/import"
-    response = client.ask("PUT", path, body=body, accept=(400, 409, 413))
+    path = f"/v1/keys/{quote_segment(key.id)}/import"
+    response = client.request("PUT", path, body=body, accept=(400, 409, 413))
     result = response.json()
     if response.status != 200:
-        return _Report(key.id, problems=[result["detail"]])
+        return _ImportReport(key.id, problems=[result["detail"]])
     if result["outcome"] == "revoked":
-        return _Report(key.id, "skipped", ["Not imported, because it was revoked here."])
+        return _ImportReport(key.id, "skipped", ["Not imported, because it was revoked here."])
     warnings = [f"Its {part} was changed here, and is kept." for part in result["kept"]]
-    report = _Report(key.id, result["outcome"], warnings)
+    report = _ImportReport(key.id, result["outcome"], warnings)
     if "policy" in result["kept"]:
         return report
     report.problems += key.problems

@@ -7,9 +7,9 @@ from typing import Any
 
 import click
 
-from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient
-from dynamo.text.phrases import names, printable
+from dynamo.text.phrases import printable, render_names
 
 Json = Mapping[str, Any]
 
@@ -18,7 +18,7 @@ ALL = "*"
 
 
 def fetch_keys(client: NodeClient) -> list[Json]:
-    keys: list[Json] = client.ask("GET", "/v1/keys").json()["keys"]
+    keys: list[Json] = client.request("GET", "/v1/keys").json()["keys"]
     return keys
 
 
@@ -29,9 +29,9 @@ def find_key(client: NodeClient, name_or_id: str) -> Json:
         key for key in keys if name_or_id == key["name"]
     ]
     if not matches:
-        raise Failure(f"There is no key {printable(name_or_id)}.", NOT_THERE)
+        raise Failure(f"There is no key {printable(name_or_id)}.", EXIT_NOT_FOUND)
     if len(matches) > 1:
-        ids = names([key["id"] for key in matches])
+        ids = render_names([key["id"] for key in matches])
         raise Failure(
             f"Several keys have the name {printable(name_or_id)}: {ids}. Give the id of one."
         )
@@ -49,5 +49,5 @@ def describe_grants(key: Json) -> Iterable[str]:
 
 
 def warn_if_open(client: NodeClient) -> None:
-    if client.ask("GET", "/v1/access").json()["access"] == "open":
+    if client.request("GET", "/v1/access").json()["access"] == "open":
         click.echo("Warning: Policies have no effect until you set `access: keys`.", err=True)

@@ -7,9 +7,9 @@ from typing import Any, BinaryIO
 
 import click
 
-from dynamo.client.failure import WRONG_USE, Failure
-from dynamo.client.node_client import quoted
-from dynamo.client.paths import read_path
+from dynamo.client.failure import EXIT_USAGE, Failure
+from dynamo.client.node_client import quote_segment
+from dynamo.client.paths import parse_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.features.access.commands.key_lookup import Json, describe_grants, find_key, warn_if_open
 from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX, parse_document
@@ -34,18 +34,18 @@ def policy(session: Session, key: str, file: BinaryIO | None, remove: bool) -> N
     client = session.client()
     access_key = find_key(client, key)
     if file is None and not remove:
-        _show(access_key.get("policy"), as_json=session.as_json)
+        _print_policy(access_key.get("policy"), as_json=session.as_json)
         _print_warnings(access_key.get("policy"))
         return
-    path = f"/v1/keys/{quoted(access_key['id'])}/policy"
+    path = f"/v1/keys/{quote_segment(access_key['id'])}/policy"
     if file is None:
-        client.ask("DELETE", path)
+        client.request("DELETE", path)
     else:
-        client.ask("PUT", path, body=_read_policy(file))
+        client.request("PUT", path, body=_read_policy(file))
         warn_if_open(client)
     stored_policy = find_key(client, access_key["id"])["policy"]
     if session.as_json:
-        _show(stored_policy, as_json=True)
+        _print_policy(stored_policy, as_json=True)
     click.echo(f"The policy is {'removed' if remove else 'set'}.", err=True)
     _print_warnings(stored_policy)
     if (access_key["policy"] or {}).get("minio_user"):
@@ -63,13 +63,13 @@ def policy(session: Session, key: str, file: BinaryIO | None, remove: bool) -> N
 def _read_policy(file: BinaryIO) -> dict[str, Any]:
     data = file.read(POLICY_BYTES_MAX + 1)
     if len(data) > POLICY_BYTES_MAX:
-        raise Failure(f"A policy has at most {POLICY_BYTES_MAX} bytes.", WRONG_USE)
+        raise Failure(f"A policy has at most {POLICY_BYTES_MAX} bytes.", EXIT_USAGE)
     try:
         return parse_document(decode_text(data))
     except BadText as error:
-        raise Failure(f"The policy {error}.", WRONG_USE) from None
+        raise Failure(f"The policy {error}.", EXIT_USAGE) from None
     except PolicyError as error:
-        raise Failure(str(error), WRONG_USE) from None
+        raise Failure(str(error), EXIT_USAGE) from None
 
 
 def _print_warnings(key_policy: Json | None) -> None:
@@ -77,7 +77,7 @@ def _print_warnings(key_policy: Json | None) -> None:
         click.echo(f"Warning: {printable(warning)}", err=True)
 
 
-def _show(key_policy: Json | None, *, as_json: bool) -> None:
+def _print_policy(key_policy: Json | None, *, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps(key_policy))
     elif key_policy is None:
@@ -124,15 +124,15 @@ def check(
         "context": dict(pair.split("=", 1) for pair in context),
     }
     if path:
-        target = read_path(path.removeprefix("arn:aws:s3:::"))
+        target = parse_path(path.removeprefix("arn:aws:s3:::"))
         body |= {"bucket": target.bucket, "key": target.key}
     client = session.client()
-    response = client.ask(
-        "POST", f"/v1/keys/{quoted(find_key(client, key)['id'])}/check", body=body
+    response = client.request(
+        "POST", f"/v1/keys/{quote_segment(find_key(client, key)['id'])}/check", body=body
     )
     result = response.json()
     if session.as_json:
-        session.print_answer(response)
+        session.print_response(response)
     else:
         verdict = "Allowed" if result["allowed"] else "Denied"
         click.echo(f"{verdict} by {printable(result['reason'])}.")

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import click
 
-from dynamo.client.failure import WRONG_USE, Failure
+from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.option_types import DURATION
-from dynamo.client.paths import STORED_PATH, is_file, read_file_path
+from dynamo.client.paths import STORED_PATH, is_file, parse_file_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.text.keys import LINK_S_MAX
-from dynamo.text.phrases import moment
+from dynamo.text.phrases import render_time
 
 
 @click.command()
@@ -30,9 +30,9 @@ def command(session: Session, place: str, seconds: int, upload: bool) -> None:
         raise Failure(
             "A presigned URL is valid for at most 7 days. Use --for 7d or less. For longer "
             "access, create a key that can read this file: see `dynamo key make --help`.",
-            WRONG_USE,
+            EXIT_USAGE,
         )
-    file = read_file_path(place)
+    file = parse_file_path(place)
     body = {
         "bucket": file.bucket,
         "key": file.key,
@@ -40,16 +40,16 @@ def command(session: Session, place: str, seconds: int, upload: bool) -> None:
         "seconds": seconds,
     }
     client = session.client()
-    response = client.ask("POST", "/v1/links", body=body)
+    response = client.request("POST", "/v1/links", body=body)
     if session.as_json:
-        session.print_answer(response)
+        session.print_response(response)
     else:
         link = response.json()
         click.echo(link["url"])
         if link["until"] is None:
             click.echo("The URL is valid as long as `access` is open.", err=True)
         else:
-            expiry = moment(link["until"], session.timing.wall())
+            expiry = render_time(link["until"], session.timing.wall())
             click.echo(f"The URL is valid until {expiry}.", err=True)
     if not upload and not is_file(client, file):
         click.echo(f"Warning: {file} does not exist yet, so the URL returns an error.", err=True)

@@ -14,7 +14,7 @@ from dynamo.features.access.rules.policy_conditions import PolicyError
 Json = Mapping[str, Any]
 
 FILE_BYTES_MAX = 64 * 1024 * 1024
-_OWN_CLAIMS = frozenset(
+_INTERNAL_CLAIMS = frozenset(
     ("accessKey", "parent", "sa-policy", "sessionPolicy", "sessionPolicy-extracted", "exp")
 )
 """The claims of MinIO-internal access keys. Any other claim indicates an LDAP or OpenID user."""
@@ -39,9 +39,9 @@ class ExportedKey:
     problems: list[str] = field(default_factory=list)
     """A sentence for each permission that cannot be imported."""
 
-    def refuse(self, reason: str) -> None:
+    def deny_all(self, reason: str) -> None:
         """Assign a deny-all policy, since skipping only an unsupported part could widen access."""
-        self.policies = {"import-refused": _everything("Deny")}
+        self.policies = {"import-refused": _wildcard_policy("Deny")}
         self.session_policy = ""
         self.problems = [f"{reason} The key is denied everything until it gets another policy."]
 
@@ -58,7 +58,7 @@ def read_export(archive: ZipFile) -> dict[str, Json]:
     return parts
 
 
-def list_external(export: Mapping[str, Json]) -> list[str]:
+def list_external_users(export: Mapping[str, Json]) -> list[str]:
     """Return the LDAP and OpenID users and groups that have a policy."""
     users = {*export.get("stsuser_mappings", ()), *export["user_mappings"]} - {*export["users"]}
     return sorted(users | (export["group_mappings"].keys() - export["groups"].keys()))
@@ -71,11 +71,11 @@ def list_keys(export: Mapping[str, Json], root_users: Collection[str]) -> Iterat
     """
     for name, user in sorted(export["users"].items()):
         key = ExportedKey(name, user["secretKey"], name)
-        _inherit(export, key)
-        yield _validated(key)
+        _inherit_from_user(export, key)
+        yield _validate_policies(key)
     for name, account in sorted(export["svcaccts"].items()):
         if name != "site-replicator-0":
-            yield _validated(_read_account(export, name, account, root_users))
+            yield _validate_policies(_read_account(export, name, account, root_users))
 
 
 def _read_account(
@@ -86,15 +86,15 @@ def _read_account(
         key.expires = account["expiration"]
     session = account.get("sessionPolicy") or {}
     if session.get("Version") or session.get("ID") or session.get("Statement") is not None:
-        key.session_policy = _encode(session)
-    if not _OWN_CLAIMS.issuperset(account.get("claims") or ()):
-        key.refuse(f"Its user {key.user!r} comes from LDAP or OpenID, which is not supported.")
+        key.session_policy = _encode_policy(session)
+    if not _INTERNAL_CLAIMS.issuperset(account.get("claims") or ()):
+        key.deny_all(f"Its user {key.user!r} comes from LDAP or OpenID, which is not supported.")
     elif key.user in export["users"]:
-        _inherit(export, key)
+        _inherit_from_user(export, key)
     elif key.user in root_users:
-        key.policies = {"root": _everything("Allow")}
+        key.policies = {"root": _wildcard_policy("Allow")}
     else:
-        key.refuse(
+        key.deny_all(
             f"Its user {key.user!r} is not in the export. If that is MinIO's current root user, "
             "repeat the import with --root-user."
         )
@@ -103,7 +103,7 @@ def _read_account(
     return key
 
 
-def _inherit(export: Mapping[str, Json], key: ExportedKey) -> None:
+def _inherit_from_user(export: Mapping[str, Json], key: ExportedKey) -> None:
     """Give a key the status and the policies of its user and of the user's groups."""
     mappings = [export["user_mappings"].get(key.user)]
     for name, group in export["groups"].items():
@@ -117,10 +117,12 @@ def _inherit(export: Mapping[str, Json], key: ExportedKey) -> None:
         name.strip() for mapping in mappings if mapping for name in mapping["policy"].split(",")
     }
     policies = export["policies"]
-    key.policies = {name: _encode(policies[name]) for name in sorted(names) if name in policies}
+    key.policies = {
+        name: _encode_policy(policies[name]) for name in sorted(names) if name in policies
+    }
 
 
-def _validated(key: ExportedKey) -> ExportedKey:
+def _validate_policies(key: ExportedKey) -> ExportedKey:
     texts = {f"Policy {name!r}": text for name, text in key.policies.items()}
     if key.session_policy:
         texts["The session policy"] = key.session_policy
@@ -128,14 +130,14 @@ def _validated(key: ExportedKey) -> ExportedKey:
         try:
             parse_minio_policy(text)
         except PolicyError as error:
-            key.refuse(f"{name}: {error}")
+            key.deny_all(f"{name}: {error}")
             break
         if actions := ", ".join(list_unsupported_actions(text)):
             key.problems.append(f"{name} allows {actions}, which keys cannot do here.")
     return key
 
 
-def _encode(policy: Json) -> str:
+def _encode_policy(policy: Json) -> str:
     """Return a policy as JSON. MinIO exports lists of strings in random order, so sort them."""
 
     def sort_lists(node: Any) -> Any:
@@ -152,6 +154,6 @@ def _encode(policy: Json) -> str:
     return json.dumps(sort_lists(policy), ensure_ascii=False)
 
 
-def _everything(effect: str) -> str:
+def _wildcard_policy(effect: str) -> str:
     statement = {"Effect": effect, "Action": "s3:*", "Resource": "arn:aws:s3:::*"}
     return json.dumps({"Version": "2012-10-17", "Statement": [statement]})

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from dynamo.client.command_aliases import AliasGroup
-from dynamo.client.failure import NOT_ALLOWED, Failure
+from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.login import Login, read_ca, read_login, store_login
 from dynamo.client.node_client import NodeClient
 from dynamo.client.node_list import NodeList
@@ -20,7 +20,7 @@ from dynamo.runtime.paths import exists, is_dir
 if TYPE_CHECKING:
     from dynamo.config import Config
 
-TAKE_S = 30.0
+LOAD_TIMEOUT_S = 30.0
 """How long to wait for the node to load the token from its file."""
 
 POLL_S = 0.25
@@ -56,34 +56,36 @@ def rotate(session: Session, conf: str | None, yes: bool) -> None:
     token = new_secret(os.urandom)
     click.echo(token)  # Print first, so that an interruption cannot lose the token.
     if conf is None:
-        _send(session, token)
+        _send_token(session, token)
     else:
-        _leave_in_file(session, conf, token)
+        _write_token_file(session, conf, token)
     click.echo("This is the new admin token. Store it, because it is shown only once.", err=True)
     _renew_login(session, token)
 
 
 def _require_token(session: Session) -> None:
     try:
-        session.client().ask("GET", "/v1/keys")
+        session.client().request("GET", "/v1/keys")
     except Failure as failure:
-        if failure.exit_code != NOT_ALLOWED:
+        if failure.exit_code != EXIT_DENIED:
             raise
         advice = "If the token is lost, run `dynamo token rotate --conf FILE` on any node."
-        raise Failure(f"{failure.message} {advice}", NOT_ALLOWED) from None
+        raise Failure(f"{failure.message} {advice}", EXIT_DENIED) from None
 
 
-def _send(session: Session, token: str) -> None:
+def _send_token(session: Session, token: str) -> None:
     try:
-        session.client().ask("PUT", "/v1/token", body={"token": token})
+        session.client().request("PUT", "/v1/token", body={"token": token})
     except Failure as failure:
         # The first attempt may have succeeded, so that the retry's old token was rejected.
-        if not _is_accepted(session, session.login._replace(node=session.nodes.current), token):
+        if not _is_token_accepted(
+            session, session.login._replace(node=session.nodes.current_url), token
+        ):
             advice = "Keep both tokens until you know which one works with `dynamo status`."
             raise Failure(f"{failure.message} {advice}", failure.exit_code) from None
 
 
-def _leave_in_file(session: Session, conf: str, token: str) -> None:
+def _write_token_file(session: Session, conf: str, token: str) -> None:
     """Write the token to the node's `secrets/admin`, and wait until the node accepts it."""
     from dynamo.config import ConfigError, load
     from dynamo.config.secret_folder import SecretFolder
@@ -96,26 +98,26 @@ def _leave_in_file(session: Session, conf: str, token: str) -> None:
         folder.write("admin", f"{token}\n")
     except ConfigError as error:
         raise Failure(f"The token was not replaced: {error}") from None
-    deadline = session.timing.now() + TAKE_S
-    while not _is_accepted(session, _own_login(config, folder.where / "ca.pem"), token):
+    deadline = session.timing.now() + LOAD_TIMEOUT_S
+    while not _is_token_accepted(session, _local_login(config, folder.path / "ca.pem"), token):
         if session.timing.now() > deadline:
             raise Failure(
-                f"The token is in {folder.where / 'admin'}, but is not valid yet. It takes effect "
+                f"The token is in {folder.path / 'admin'}, but is not valid yet. It takes effect "
                 "once this node runs with `access: keys` and can reach a majority of the nodes."
             )
         session.timing.sleep(POLL_S)
 
 
-def _own_login(config: Config, ca: Path) -> Login:
+def _local_login(config: Config, ca: Path) -> Login:
     if config.tls.cert is None and not exists(ca):
         return Login(f"http://{config.listen.api}")
     return Login(f"https://{config.advertise.api}", ca=read_ca(str(ca)) if exists(ca) else "")
 
 
-def _is_accepted(session: Session, target: Login, token: str) -> bool:
+def _is_token_accepted(session: Session, target: Login, token: str) -> bool:
     login = Login(target.node, admin_token=token, ca=target.ca or session.login.ca)
     try:
-        response = NodeClient(NodeList(target.node, None), session.timing, login).ask(
+        response = NodeClient(NodeList(target.node, None), session.timing, login).request(
             "GET", "/v1/access"
         )
     except Failure:
@@ -127,10 +129,10 @@ def _renew_login(session: Session, token: str) -> None:
     """Update the saved CLI login if it is for this cluster. Warn if the old token still works."""
     saved_login = read_login()
     old_token = session.login.admin_token
-    if saved_login.admin_token and _is_accepted(session, saved_login, token):
+    if saved_login.admin_token and _is_token_accepted(session, saved_login, token):
         store_login(saved_login._replace(admin_token=token))
         click.echo("Your saved login now uses the new token.", err=True)
-    if old_token and _is_accepted(session, session.login, old_token):
+    if old_token and _is_token_accepted(session, session.login, old_token):
         click.echo(
             "The old token still works on nodes that have it as cluster.admin_token. Remove it "
             "from their configuration, and restart them.",

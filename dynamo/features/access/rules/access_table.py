@@ -10,7 +10,7 @@ import msgspec
 
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,
-    FIRST,
+    FIRST_KEY_ENTRY,
     Right,
     RightName,
     StoredKey,
@@ -24,14 +24,14 @@ Action = Literal["see", "read", "list", "write", "configure"]
 """Coarse action classes. `see` only reveals that a bucket exists. `configure` covers its
 properties, its grants and its deletion."""
 
-_NEEDED: dict[Action, tuple[RightName, ...]] = {
+_RIGHTS_BY_ACTION: dict[Action, tuple[RightName, ...]] = {
     "see": ("read", "write", "owner"),
     "read": ("read", "owner"),
     "list": ("read", "owner"),
     "write": ("write", "owner"),
     "configure": ("owner",),
 }
-_PUBLIC: dict[Action, tuple[str, ...]] = {
+_PUBLIC_LEVELS_BY_ACTION: dict[Action, tuple[str, ...]] = {
     "see": ("list",),
     "read": ("read", "list"),
     "list": ("list",),
@@ -50,7 +50,7 @@ class AccessTable:
 
     def update(self, entry: Bucket) -> None:
         """Apply a bucket table entry. Unknown kinds are ignored; corrupt entries grant nothing."""
-        if entry.name == FIRST:
+        if entry.name == FIRST_KEY_ENTRY:
             self.first_key = entry.properties.entry.decode("ascii", "replace")
             return
         key_id = key_id_of(entry.name)
@@ -76,27 +76,27 @@ class AccessTable:
             return False
         if key_id == self.owner_of(bucket):
             return True
-        sufficient_rights = _NEEDED[action]
+        sufficient_rights = _RIGHTS_BY_ACTION[action]
         return any(
             right.right in sufficient_rights and (key.startswith(right.prefix) or action == "see")
-            for right in self._held(key_id, bucket)
+            for right in self._list_grants(key_id, bucket)
         )
 
     def can_write(self, key_id: str, bucket: Bucket) -> bool:
         """Return True if an access key may write to any prefix of a bucket."""
         return key_id == self.owner_of(bucket) or any(
-            right.right in _NEEDED["write"] for right in self._held(key_id, bucket)
+            right.right in _RIGHTS_BY_ACTION["write"] for right in self._list_grants(key_id, bucket)
         )
 
     def is_public(self, bucket: Bucket, action: Action) -> bool:
         """Return True if the bucket's `public` property allows the action anonymously."""
-        return bucket.properties.public in _PUBLIC.get(action, ())
+        return bucket.properties.public in _PUBLIC_LEVELS_BY_ACTION.get(action, ())
 
     def has_any_grant(self, key_id: str, bucket: Bucket) -> bool:
         """Return True if an access key owns the bucket or has any grant in it."""
-        return key_id == self.owner_of(bucket) or bool(self._held(key_id, bucket))
+        return key_id == self.owner_of(bucket) or bool(self._list_grants(key_id, bucket))
 
-    def _held(self, key_id: str, bucket: Bucket) -> tuple[Right, ...]:
+    def _list_grants(self, key_id: str, bucket: Bucket) -> tuple[Right, ...]:
         """Return a key's grants for this bucket and for all buckets."""
         rights = self._rights
         return *rights.get((bucket.bucket_id, key_id), ()), *rights.get((ALL_BUCKETS, key_id), ())

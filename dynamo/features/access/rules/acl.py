@@ -65,14 +65,14 @@ class Acl(msgspec.Struct, frozen=True, array_like=True):
         return self.grants == (Grant(self.owner, "FULL_CONTROL"),)
 
 
-_CANNED: dict[str, tuple[Grant, ...]] = {
+_CANNED_GRANTS: dict[str, tuple[Grant, ...]] = {
     "private": (),
     "public-read": (Grant(EVERYBODY, "READ"),),
     "public-read-write": (Grant(EVERYBODY, "READ"), Grant(EVERYBODY, "WRITE")),
     "authenticated-read": (Grant(ALL_KEYS, "READ"),),
     "log-delivery-write": (Grant(LOG_DELIVERY, "WRITE"), Grant(LOG_DELIVERY, "READ_ACP")),
 }
-_FOR_BUCKET_OWNER: dict[str, Permission] = {
+_BUCKET_OWNER_PERMISSIONS: dict[str, Permission] = {
     "bucket-owner-read": "READ",
     "bucket-owner-full-control": "FULL_CONTROL",
 }
@@ -85,12 +85,12 @@ def private_acl(owner: str) -> Acl:
 def canned_acl(name: str, owner: str, bucket_owner: str) -> Acl | None:
     """Return the canned ACL with this name, or None if the name is unknown."""
     owner_grants = private_acl(owner).grants
-    if name in _FOR_BUCKET_OWNER:
+    if name in _BUCKET_OWNER_PERMISSIONS:
         extra_grants = (
-            (Grant(bucket_owner, _FOR_BUCKET_OWNER[name]),) if bucket_owner != owner else ()
+            (Grant(bucket_owner, _BUCKET_OWNER_PERMISSIONS[name]),) if bucket_owner != owner else ()
         )
         return Acl(owner, owner_grants + extra_grants)
-    return Acl(owner, owner_grants + _CANNED[name]) if name in _CANNED else None
+    return Acl(owner, owner_grants + _CANNED_GRANTS[name]) if name in _CANNED_GRANTS else None
 
 
 def name_public_acl(acl: Acl) -> str | None:

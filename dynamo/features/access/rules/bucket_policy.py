@@ -23,8 +23,19 @@ from dynamo.features.access.rules.policy_conditions import (
     read_text,
     read_texts,
 )
-from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS, AWS_ONLY, NOT_OFFERED
-from dynamo.features.access.rules.statements import EVERYBODY, NOBODY, Choice, Policy, Statement
+from dynamo.features.access.rules.s3_actions import (
+    ACCOUNT_ACTIONS,
+    ACTIONS,
+    AWS_ONLY,
+    UNSUPPORTED_ACTIONS,
+)
+from dynamo.features.access.rules.statements import (
+    EVERYBODY,
+    NOBODY,
+    Policy,
+    Statement,
+    StatementElement,
+)
 from dynamo.text.decoding import parse_json
 
 POLICY_BYTES_MAX = 20 * 1024
@@ -42,7 +53,7 @@ _ARN = "arn:aws:s3:::"
 _USER_ARN = "arn:aws:iam::"
 _KINDS_OF_KEYS = ("AWS", "CanonicalUser")
 _VERSIONS = ("2012-10-17", "2008-10-17")
-_KNOWN_ACTIONS = {name.lower(): name for name in (*ACTIONS, *NOT_OFFERED)}
+_KNOWN_ACTIONS = {name.lower(): name for name in (*ACTIONS, *UNSUPPORTED_ACTIONS)}
 _IDENTITY_ACTIONS = (*_KNOWN_ACTIONS, *map(str.lower, ACCOUNT_ACTIONS))
 _AWS_ONLY = tuple(map(str.lower, sorted(AWS_ONLY)))
 
@@ -68,7 +79,7 @@ def parse_document(text: str) -> dict[str, Any]:
     if text.count("*") > STARS_MAX:
         raise PolicyError(f"A policy can have at most {STARS_MAX} * wildcards.")
     try:
-        document = parse_json(text, _without_repeats)
+        document = parse_json(text, _reject_duplicate_keys)
     except ValueError as error:
         raise PolicyError(f"The policy is not valid JSON. It {error}.") from None
     if not isinstance(document, dict):
@@ -87,7 +98,7 @@ def parse_policy(text: str, bucket: str) -> Policy:
     statements = []
     for number, element in enumerate(elements, 1):
         statements.append(
-            statement := _statement(element, number, bucket, _actions, with_variables)
+            statement := _parse_statement(element, number, bucket, _parse_actions, with_variables)
         )
         if not statement.actions.is_negated:
             _require_resource(statement.actions, statement.resources)
@@ -105,7 +116,7 @@ def parse_policy(text: str, bucket: str) -> Policy:
 def parse_identity_policy(text: str) -> Policy:
     """Parse the policy of an access key. Raise `PolicyError` as `parse_policy` does."""
     elements, with_variables = _read_statements(text)
-    read_actions = partial(_actions, names=_IDENTITY_ACTIONS)
+    read_actions = partial(_parse_actions, names=_IDENTITY_ACTIONS)
     statements = []
     is_rewritten = False
     for number, element in enumerate(elements, 1):
@@ -176,7 +187,7 @@ def parse_identity_statement(
     """Parse a statement that has no principal, and may name any bucket."""
     if "Principal" in element or "NotPrincipal" in element:
         raise PolicyError("The policy of a key applies to that key. Remove the Principal.")
-    return _statement(
+    return _parse_statement(
         {**element, "Principal": EVERYBODY}, number, None, read_actions, with_variables
     )
 
@@ -193,7 +204,7 @@ def _read_statements(text: str) -> tuple[list[dict[str, Any]], bool]:
     return document["Statement"], version == _VERSIONS[0]
 
 
-def _statement(
+def _parse_statement(
     element: Mapping[str, Any],
     number: int,
     bucket: str | None,
@@ -206,7 +217,7 @@ def _statement(
     )
     if element.get("Effect") not in ("Allow", "Deny"):
         raise PolicyError("The Effect of a statement must be Allow or Deny.")
-    principals = _choice(element, "Principal", _principals)
+    principals = _parse_element(element, "Principal", _parse_principals)
     session_arns = frozenset(filter(SESSION_ARN.fullmatch, principals.items))
     if session_arns and (element["Effect"] == "Allow" or principals.is_negated):
         raise PolicyError(
@@ -215,8 +226,10 @@ def _statement(
     return Statement(
         "allow" if element["Effect"] == "Allow" else "deny",
         principals,
-        _choice(element, "Action", read_actions),
-        _choice(element, "Resource", lambda value: _resources(value, bucket, with_variables)),
+        _parse_element(element, "Action", read_actions),
+        _parse_element(
+            element, "Resource", lambda value: _parse_resources(value, bucket, with_variables)
+        ),
         parse_conditions(element.get("Condition", {}), with_variables=with_variables),
         f"statement {number}" + (f" ({element['Sid']!r})" if element.get("Sid") else ""),
         _names_all_keys(element),
@@ -225,13 +238,13 @@ def _statement(
     )
 
 
-def _choice(statement: Mapping[str, Any], name: str, read: Any) -> Choice:
+def _parse_element(statement: Mapping[str, Any], name: str, read: Any) -> StatementElement:
     """Parse a statement element or its negation, such as `Action` or `NotAction`."""
     is_negated = f"Not{name}" in statement
     if is_negated == (name in statement):
         raise PolicyError(f"A statement must have either {name} or Not{name}.")
     value = statement[f"Not{name}" if is_negated else name]
-    return Choice(() if value is _NOTHING else tuple(read(value)), is_negated)
+    return StatementElement(() if value is _NOTHING else tuple(read(value)), is_negated)
 
 
 def _names_all_keys(statement: Mapping[str, Any]) -> bool:
@@ -249,30 +262,32 @@ def _names_all_keys(statement: Mapping[str, Any]) -> bool:
         for principal_type in principal_types
         for text in read_texts(principal[principal_type], "Principal")
     ]
-    return EVERYBODY not in texts and EVERYBODY in map(_principal, texts)
+    return EVERYBODY not in texts and EVERYBODY in map(_parse_principal, texts)
 
 
-def _principals(value: Any) -> Iterable[str]:
+def _parse_principals(value: Any) -> Iterable[str]:
     if value == EVERYBODY:
         return (EVERYBODY,)
     if not isinstance(value, dict) or not value:
         raise PolicyError('The Principal must be "*" or {"AWS": …}.')
     _reject_unknown(value, (*_KINDS_OF_KEYS, "Service", "Federated"))
     return [
-        _principal(item) if principal_type in _KINDS_OF_KEYS else _outsider(principal_type, item)
+        _parse_principal(item)
+        if principal_type in _KINDS_OF_KEYS
+        else _parse_foreign_principal(principal_type, item)
         for principal_type in value
         for item in read_texts(value[principal_type], "Principal")
     ]
 
 
-def _outsider(principal_type: str, text: str) -> str:
+def _parse_foreign_principal(principal_type: str, text: str) -> str:
     """Validate a Service or Federated principal, and return a placeholder for it."""
     if principal_type == "Service" and not text.endswith(".amazonaws.com"):
         raise PolicyError(f"The Principal {text!r} is not the name of a Service.")
     return NOBODY
 
 
-def _principal(text: str) -> str:
+def _parse_principal(text: str) -> str:
     """Return a principal's access key ID, which also serves as account, user and canonical ID."""
     if not text:
         raise PolicyError("The policy has an empty Principal.")
@@ -287,7 +302,7 @@ def _principal(text: str) -> str:
     return key_id
 
 
-def _actions(value: Any, names: Iterable[str] = _KNOWN_ACTIONS) -> Iterable[str]:
+def _parse_actions(value: Any, names: Iterable[str] = _KNOWN_ACTIONS) -> Iterable[str]:
     for text in read_texts(value, "Action"):
         prefix, _, name = text.lower().partition(":")
         if text == "*":
@@ -297,7 +312,7 @@ def _actions(value: Any, names: Iterable[str] = _KNOWN_ACTIONS) -> Iterable[str]
         yield name
 
 
-def _resources(value: Any, bucket: str | None, with_variables: bool) -> Iterable[str]:
+def _parse_resources(value: Any, bucket: str | None, with_variables: bool) -> Iterable[str]:
     for text in read_texts(value, "Resource"):
         pattern = "*" if text == "*" else text.removeprefix(_ARN)
         name = pattern.partition("/")[0]
@@ -310,7 +325,7 @@ def _resources(value: Any, bucket: str | None, with_variables: bool) -> Iterable
         yield read_text(pattern, with_variables=with_variables)
 
 
-def _require_resource(actions: Choice, resources: Choice) -> None:
+def _require_resource(actions: StatementElement, resources: StatementElement) -> None:
     """Reject a statement whose action cannot apply to any of its resources."""
     if resources.is_negated:
         return
@@ -341,7 +356,7 @@ def _reject_unknown(element: Mapping[str, Any], known_names: Iterable[str]) -> N
         raise PolicyError(f"The policy has an element that is not supported: {unknown_names[0]}.")
 
 
-def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     """Build a JSON object, rejecting duplicate keys instead of silently keeping the last."""
     json_object = dict(pairs)
     if len(json_object) < len(pairs):

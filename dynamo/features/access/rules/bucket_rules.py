@@ -64,23 +64,25 @@ class BucketRules:
 
 
 def rules_of(bucket: Bucket) -> BucketRules:
-    return rules_with(bucket.name, bucket.properties)
+    return rules_from_properties(bucket.name, bucket.properties)
 
 
-def rules_with(name: str, properties: BucketProperties) -> BucketRules:
+def rules_from_properties(name: str, properties: BucketProperties) -> BucketRules:
     if not properties.documents:
-        return _without_documents(properties.owner)
+        return _default_rules(properties.owner)
     texts = [properties.document(part) for part in (ACL, POLICY, BLOCK, OWNERSHIP)]
-    return _read(name, properties.owner, *texts)
+    return _parse_rules(name, properties.owner, *texts)
 
 
 @lru_cache(maxsize=10_000)
-def _without_documents(owner: str) -> BucketRules:
+def _default_rules(owner: str) -> BucketRules:
     return BucketRules(private_acl(owner))
 
 
 @TextCache
-def _read(name: str, owner: str, acl: str, policy: str, block: str, ownership: str) -> BucketRules:
+def _parse_rules(
+    name: str, owner: str, acl: str, policy: str, block: str, ownership: str
+) -> BucketRules:
     try:
         return BucketRules(
             acl=decode_acl(acl) if acl else private_acl(owner),

@@ -31,11 +31,11 @@ class ClaimReview:
     def __init__(self, qualifiers: ClaimQualifiers, policies: Iterable[tuple[str, Policy]]) -> None:
         """`policies` are those of all access keys, each with its key's ID."""
         self.qualifiers = qualifiers
-        self._users = defaultdict[str, set[frozenset[Provider]]](set)
+        self._providers_by_folder = defaultdict[str, set[frozenset[Provider]]](set)
         for key_id, policy in policies:
             for statement in policy.statements:
                 for parent, providers in self._list_folders(statement, key_id):
-                    self._users[parent].add(providers)
+                    self._providers_by_folder[parent].add(providers)
 
     def list_warnings(self, policy: Policy, key_id: str | None) -> Iterator[str]:
         """Review the policy of an access key, or of a bucket for None."""
@@ -56,7 +56,7 @@ class ClaimReview:
                     )
             for parent, providers in self._list_folders(statement, key_id):
                 folder_providers = {group for folder, group in policy_folders if folder == parent}
-                if folder_providers.union(self._users.get(parent, ())) != {providers}:
+                if folder_providers.union(self._providers_by_folder.get(parent, ())) != {providers}:
                     yield (
                         f"In {statement.label}, the people of another issuer also get folders in "
                         f"{parent!r}, so those with equal claims share their files. Give each "

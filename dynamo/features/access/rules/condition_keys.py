@@ -36,27 +36,28 @@ _LOCK_KEYS = (
     "s3:object-lock-remaining-retention-days",
 )
 
-_ON_OBJECTS = frozenset(name for name, action in ACTIONS.items() if action.kind == "object")
-_LISTING = frozenset(("ListBucket", "ListBucketVersions", "ListBucketMultipartUploads"))
-_DELETING = frozenset(("DeleteObject", "DeleteObjectVersion", "BypassGovernanceRetention"))
-_UPLOADING = frozenset(
+_OBJECT_ACTIONS = frozenset(name for name, action in ACTIONS.items() if action.kind == "object")
+_LIST_ACTIONS = frozenset(("ListBucket", "ListBucketVersions", "ListBucketMultipartUploads"))
+_DELETE_ACTIONS = frozenset(("DeleteObject", "DeleteObjectVersion", "BypassGovernanceRetention"))
+_UPLOAD_ACTIONS = frozenset(
     ("PutObject", "PutObjectAcl", "PutObjectTagging", "PutObjectRetention", "PutObjectLegalHold")
 )
-_CREATING_BUCKETS = frozenset(("CreateBucket", "PutBucketAcl", "PutBucketOwnershipControls"))
+_CREATE_BUCKET_ACTIONS = frozenset(("CreateBucket", "PutBucketAcl", "PutBucketOwnershipControls"))
 
 ACTIONS_OF_KEYS: dict[str, frozenset[str]] = {
-    EXISTING_TAG: _ON_OBJECTS,
-    "s3:versionid": _ON_OBJECTS | (_DELETING - {"DeleteObject"}),
-    "s3:if-match": _UPLOADING | _DELETING,
-    "s3:x-amz-object-ownership": _CREATING_BUCKETS,
-    "s3:x-amz-server-side-encryption-customer-algorithm": _UPLOADING | _ON_OBJECTS,
-    **dict.fromkeys(("s3:prefix", "s3:delimiter", "s3:max-keys"), _LISTING),
-    **dict.fromkeys(_LOCK_KEYS, _UPLOADING | {"BypassGovernanceRetention"}),
+    EXISTING_TAG: _OBJECT_ACTIONS,
+    "s3:versionid": _OBJECT_ACTIONS | (_DELETE_ACTIONS - {"DeleteObject"}),
+    "s3:if-match": _UPLOAD_ACTIONS | _DELETE_ACTIONS,
+    "s3:x-amz-object-ownership": _CREATE_BUCKET_ACTIONS,
+    "s3:x-amz-server-side-encryption-customer-algorithm": _UPLOAD_ACTIONS | _OBJECT_ACTIONS,
+    **dict.fromkeys(("s3:prefix", "s3:delimiter", "s3:max-keys"), _LIST_ACTIONS),
+    **dict.fromkeys(_LOCK_KEYS, _UPLOAD_ACTIONS | {"BypassGovernanceRetention"}),
     **dict.fromkeys(
-        (REQUEST_TAG, "s3:requestobjecttagkeys"), _UPLOADING | {"PutObjectVersionTagging"}
+        (REQUEST_TAG, "s3:requestobjecttagkeys"), _UPLOAD_ACTIONS | {"PutObjectVersionTagging"}
     ),
     **dict.fromkeys(
-        ("s3:x-amz-acl", *GRANT_KEYS), _UPLOADING | _CREATING_BUCKETS | {"PutObjectVersionAcl"}
+        ("s3:x-amz-acl", *GRANT_KEYS),
+        _UPLOAD_ACTIONS | _CREATE_BUCKET_ACTIONS | {"PutObjectVersionAcl"},
     ),
     **dict.fromkeys(
         (
@@ -65,7 +66,7 @@ ACTIONS_OF_KEYS: dict[str, frozenset[str]] = {
             *("s3:x-amz-website-redirect-location", "s3:if-none-match"),
             "s3:objectcreationoperation",
         ),
-        _UPLOADING,
+        _UPLOAD_ACTIONS,
     ),
 }
 """The keys that only some actions have. A name that ends in a slash is followed by a tag's name."""

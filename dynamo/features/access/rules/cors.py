@@ -47,15 +47,15 @@ class CorsRule(msgspec.Struct, frozen=True, omit_defaults=True):
 
     id: str = ""
 
-    def fits(self, origin: str, method: str, headers: Iterable[str] = ()) -> bool:
+    def matches(self, origin: str, method: str, headers: Iterable[str] = ()) -> bool:
         """Return True if the rule allows this origin, method and headers."""
         return (
             method in self.methods
             and any(matches_pattern(pattern, origin) for pattern in self.origins)
-            and self._has_headers(name.lower() for name in headers)
+            and self._allows_headers(name.lower() for name in headers)
         )
 
-    def _has_headers(self, names: Iterable[str]) -> bool:
+    def _allows_headers(self, names: Iterable[str]) -> bool:
         patterns = [pattern.lower() for pattern in self.headers]
         return all(any(matches_pattern(pattern, name) for pattern in patterns) for name in names)
 
@@ -117,4 +117,4 @@ def find_rule(
 ) -> CorsRule | None:
     """Return the first CORS rule that matches a request, or None."""
     header_names = tuple(headers)
-    return next((rule for rule in rules if rule.fits(origin, method, header_names)), None)
+    return next((rule for rule in rules if rule.matches(origin, method, header_names)), None)

@@ -23,7 +23,7 @@ from dynamo.features.access.rules.acl import Acl
 from dynamo.features.access.rules.bucket_rules import ACL, BucketRules, rules_of
 from dynamo.features.access.rules.condition_values import find_aliases, find_values
 from dynamo.features.access.rules.entries import KeyPolicy
-from dynamo.features.access.rules.identity_policy import SILENT, PolicyResult, evaluate
+from dynamo.features.access.rules.identity_policy import SILENT, PolicyResult, evaluate_key_policy
 from dynamo.features.access.rules.minio_rules import FORCE_DELETE
 from dynamo.features.access.rules.operation import AccessOperation, Arguments, VerifiedSession
 from dynamo.features.access.rules.s3_actions import ACTIONS, S3Action
@@ -32,10 +32,10 @@ from dynamo.features.access.rules.statements import PolicyRequest, Statement
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import VERSIONING
 
-_OF_POLICIES = frozenset(("GetBucketPolicy", "PutBucketPolicy", "DeleteBucketPolicy"))
+_POLICY_ACTIONS = frozenset(("GetBucketPolicy", "PutBucketPolicy", "DeleteBucketPolicy"))
 """Actions that a bucket policy cannot deny to the owner, who must be able to correct it."""
 
-_OF_ADMIN = frozenset(
+_ADMIN_ACTIONS = frozenset(
     (
         *(name for name, action in ACTIONS.items() if action.need == "configure"),
         *("CreateBucket", "ListAllMyBuckets", "SeeBucket", "DescribeBucket", "ManageGrants"),
@@ -44,7 +44,7 @@ _OF_ADMIN = frozenset(
 )
 """The admin may configure all buckets. For files, it counts as an anonymous client."""
 
-_DELETES = ("DeleteObject", "DeleteObjectVersion")
+_DELETE_ACTIONS = ("DeleteObject", "DeleteObjectVersion")
 _TOP_FOLDER = Arguments(prefix="", delimiter="/")
 
 
@@ -66,7 +66,7 @@ _NO_PERMISSION = Decision(False, "default, because no grant, statement or ACL al
 
 def decide(table: AccessTable, operation: AccessOperation) -> Decision:
     """Return whether an operation is allowed, and why."""
-    if operation.is_admin and operation.action in _OF_ADMIN:
+    if operation.is_admin and operation.action in _ADMIN_ACTIONS:
         return _BY_ADMIN
     session = operation.session
     if session is not None and outlasts_session(operation):
@@ -77,7 +77,7 @@ def decide(table: AccessTable, operation: AccessOperation) -> Decision:
         return _decide_with_session_policy(table, operation, session)
     key_result = _evaluate_key_policy(table, operation)
     if key_result.verdict == "deny":
-        return _decision(key_result)
+        return _to_decision(key_result)
     if operation.action not in ACTIONS:
         return _decide_for_account(table, operation, key_result)
     if not operation.bucket.exists:
@@ -113,7 +113,7 @@ def _decide_with_session_policy(
     return (
         parent_decision
         if session_result is SILENT or parent_decision.is_explicit_deny
-        else _decision(session_result)
+        else _to_decision(session_result)
     )
 
 
@@ -122,7 +122,9 @@ def expires_beyond_session(operation: AccessOperation) -> bool:
     if operation.action != "PutLifecycleConfiguration":
         return False
     on_all_files = replace(operation, key="", scope="all")
-    return not all(_is_within_session(replace(on_all_files, action=name)) for name in _DELETES)
+    return not all(
+        _is_within_session(replace(on_all_files, action=name)) for name in _DELETE_ACTIONS
+    )
 
 
 def _is_within_session(operation: AccessOperation) -> bool:
@@ -136,7 +138,7 @@ def _decide_for_account(
     """Authorize `CreateBucket` or `ListAllMyBuckets`, which bucket policies cannot name."""
     key_id = operation.key_id
     if key_result is not SILENT or key_id is None:
-        return _decision(key_result)
+        return _to_decision(key_result)
     is_creation = operation.action == "CreateBucket"
     if is_creation and owns_new_buckets(table, key_id):
         return Decision(True, "the key's permission to create buckets")
@@ -150,7 +152,7 @@ def _decide_without_bucket(
     """Decide whether the client may learn that a bucket is missing, or configure a new one."""
     key_id = operation.key_id
     if key_result is not SILENT:
-        return _decision(key_result)
+        return _to_decision(key_result)
     if table.allows(key_id, operation.bucket, ACTIONS[operation.action].need, operation.key):
         return _BY_GRANT
     if policy_of(table, key_id) is None:
@@ -170,7 +172,7 @@ def _decide_in_bucket(
         return Decision(False, "the bucket's settings, which this release cannot read")
     has_grant = table.allows(operation.key_id, bucket, action.need, operation.key)
     statement = None if rules.policy is None else rules.policy.find(_policy_request(operation))
-    is_exempt = has_grant and operation.action in _OF_POLICIES
+    is_exempt = has_grant and operation.action in _POLICY_ACTIONS
     if statement is not None and statement.effect == "deny" and not is_exempt:
         return Decision(False, f"{statement.label} of the bucket policy", is_explicit_deny=True)
     if (permissions := operation.stored) is not None:
@@ -182,7 +184,7 @@ def _decide_in_bucket(
             if permissions.acl.owner != bucket.properties.owner:
                 return Decision(False, "the ACL of the object, which belongs to another key")
     if key_result.verdict == "allow":
-        return _decision(key_result)
+        return _to_decision(key_result)
     return _BY_GRANT if has_grant else _decide_for_guest(table, operation, rules, statement)
 
 
@@ -197,7 +199,7 @@ def _decide_for_guest(
         # In MinIO, public access is for anonymous clients only.
         if policy is None:
             return _NO_PERMISSION
-        statement = policy.naming(operation.key_id).find(_policy_request(operation))
+        statement = policy.filter_by_principal(operation.key_id).find(_policy_request(operation))
         if statement is None:
             return _NO_PERMISSION
     if statement is not None and policy is not None:
@@ -212,13 +214,13 @@ def _decide_for_guest(
     return _BY_ACL if is_allowed else _NO_PERMISSION
 
 
-def _find_name_taken(table: AccessTable, operation: AccessOperation) -> Decision:
+def _decide_name_taken(table: AccessTable, operation: AccessOperation) -> Decision:
     """Decide whether CreateBucket may reveal to an access key that the bucket already exists."""
     creation = replace(operation, action="CreateBucket")
     return _allow_any(table, [creation], by_default=not is_imported(table, operation.key_id))
 
 
-def _see_bucket(table: AccessTable, operation: AccessOperation) -> Decision:
+def _decide_see_bucket(table: AccessTable, operation: AccessOperation) -> Decision:
     """Decide whether a bucket is listed. As on AWS, its policy does not affect that."""
     key_id = operation.key_id
     is_public = not operation.s3_action and operation.bucket.properties.public == "list"
@@ -231,13 +233,13 @@ def _see_bucket(table: AccessTable, operation: AccessOperation) -> Decision:
     return _allow_any(table, _list_uses(table, operation), by_default=is_public or has_grant)
 
 
-def _describe_bucket(table: AccessTable, operation: AccessOperation) -> Decision:
+def _decide_describe_bucket(table: AccessTable, operation: AccessOperation) -> Decision:
     """Authorize reading the properties of a visible bucket, unless each use of it is denied."""
     decisions = [decide(table, use) for use in _list_uses(table, operation)]
     return (
         decisions[0]
         if all(decision.is_explicit_deny for decision in decisions)
-        else _see_bucket(table, operation)
+        else _decide_see_bucket(table, operation)
     )
 
 
@@ -252,14 +254,14 @@ def _list_uses(table: AccessTable, operation: AccessOperation) -> list[AccessOpe
     return uses
 
 
-def _stage_upload(table: AccessTable, operation: AccessOperation) -> Decision:
+def _decide_stage_upload(table: AccessTable, operation: AccessOperation) -> Decision:
     """Decide whether a form upload may be staged before its file name is known."""
     has_grant = operation.key_id is not None and table.can_write(operation.key_id, operation.bucket)
     upload = replace(operation, action="PutObject", scope="some")
     return _allow_any(table, [upload], by_default=has_grant)
 
 
-def _manage_grants(table: AccessTable, operation: AccessOperation) -> Decision:
+def _decide_manage_grants(table: AccessTable, operation: AccessOperation) -> Decision:
     """Authorize changing grants. An identity policy can only deny this, to prevent escalation."""
     change = replace(operation, action="PutBucketPolicy")
     decision = decide(table, change)
@@ -268,23 +270,23 @@ def _manage_grants(table: AccessTable, operation: AccessOperation) -> Decision:
     return decision
 
 
-def _share_bucket(table: AccessTable, operation: AccessOperation) -> Decision:
+def _decide_share_bucket(table: AccessTable, operation: AccessOperation) -> Decision:
     """Authorize the changes of a bucket that give access to others: grants and `public`."""
     return decide(table, replace(operation, action="PutBucketPolicy"))
 
 
-def _delete_bucket_with_files(table: AccessTable, operation: AccessOperation) -> Decision:
+def _decide_recursive_delete(table: AccessTable, operation: AccessOperation) -> Decision:
     decisions = [decide(table, replace(operation, action="DeleteBucket"))]
     if is_imported(table, operation.key_id):
         is_owner = table.allows(operation.key_id, operation.bucket, "configure")
         force_delete = replace(operation, action=FORCE_DELETE)
         decisions.append(_allow_any(table, [force_delete], by_default=is_owner))
     on_all_files = replace(operation, key="", scope="all")
-    decisions += [decide(table, replace(on_all_files, action=name)) for name in _DELETES]
+    decisions += [decide(table, replace(on_all_files, action=name)) for name in _DELETE_ACTIONS]
     return next((decision for decision in decisions if not decision.is_allowed), decisions[0])
 
 
-def _mirror_files(table: AccessTable, operation: AccessOperation) -> Decision:
+def _decide_mirror_files(table: AccessTable, operation: AccessOperation) -> Decision:
     """Authorize copying the files under a prefix to another store, with tags and old versions."""
     implied_actions = ["GetObjectTagging"]
     if operation.bucket.properties.document(VERSIONING):
@@ -294,13 +296,13 @@ def _mirror_files(table: AccessTable, operation: AccessOperation) -> Decision:
     )
 
 
-def _fetch_files(table: AccessTable, operation: AccessOperation) -> Decision:
+def _decide_fetch_files(table: AccessTable, operation: AccessOperation) -> Decision:
     """Authorize writing the files under a prefix back from a mirror."""
     on_all_files = replace(operation, scope="all")
     return _decide_with_implied(table, on_all_files, "PutObject", ["PutObjectTagging"])
 
 
-def _copy_tags(table: AccessTable, operation: AccessOperation) -> Decision:
+def _decide_copy_tags(table: AccessTable, operation: AccessOperation) -> Decision:
     """Authorize reading the tags of a copy's source. For a version, either action is enough."""
     if operation.arguments.version_id is not None:
         decision = decide(table, replace(operation, action="GetObjectVersionTagging"))
@@ -310,16 +312,16 @@ def _copy_tags(table: AccessTable, operation: AccessOperation) -> Decision:
 
 
 COMPOSITE_ACTIONS: dict[str, Callable[[AccessTable, AccessOperation], Decision]] = {
-    "FindNameTaken": _find_name_taken,
-    "SeeBucket": _see_bucket,
-    "DescribeBucket": _describe_bucket,
-    "StageUpload": _stage_upload,
-    "ManageGrants": _manage_grants,
-    "ShareBucket": _share_bucket,
-    "DeleteBucketWithFiles": _delete_bucket_with_files,
-    "MirrorFiles": _mirror_files,
-    "FetchFiles": _fetch_files,
-    "CopyTags": _copy_tags,
+    "FindNameTaken": _decide_name_taken,
+    "SeeBucket": _decide_see_bucket,
+    "DescribeBucket": _decide_describe_bucket,
+    "StageUpload": _decide_stage_upload,
+    "ManageGrants": _decide_manage_grants,
+    "ShareBucket": _decide_share_bucket,
+    "DeleteBucketWithFiles": _decide_recursive_delete,
+    "MirrorFiles": _decide_mirror_files,
+    "FetchFiles": _decide_fetch_files,
+    "CopyTags": _decide_copy_tags,
 }
 """Operations for which S3 has no action. Each is defined by the S3 actions that it amounts to."""
 
@@ -339,7 +341,7 @@ def _allow_any(table: AccessTable, uses: list[AccessOperation], *, by_default: b
     for use in filter(_is_within_session, uses):
         key_result = _evaluate_key_policy(table, use)
         if key_result.verdict == "allow":
-            return _decision(key_result)
+            return _to_decision(key_result)
         if key_result is SILENT and by_default:
             return _BY_GRANT
     return _NO_PERMISSION
@@ -402,7 +404,7 @@ def _evaluate_key_policy(table: AccessTable, operation: AccessOperation) -> Poli
             operation = replace(
                 operation, action="GetObject" if main_action == "PutObject" else main_action
             )
-    return evaluate(policy, _policy_request(operation))
+    return evaluate_key_policy(policy, _policy_request(operation))
 
 
 def _policy_request(operation: AccessOperation) -> PolicyRequest:
@@ -425,7 +427,7 @@ def _policy_request(operation: AccessOperation) -> PolicyRequest:
     )
 
 
-def _decision(key_result: PolicyResult) -> Decision:
+def _to_decision(key_result: PolicyResult) -> Decision:
     if key_result is SILENT:
         return _NO_PERMISSION
     return Decision(key_result.verdict == "allow", key_result.reason, key_result.is_explicit_deny)

@@ -26,7 +26,7 @@ includes both, plus configuring and deleting the bucket."""
 
 RIGHTS: tuple[RightName, ...] = get_args(RightName)
 
-FIRST = ENTRY_PREFIX + "first"
+FIRST_KEY_ENTRY = ENTRY_PREFIX + "first"
 FORMER_ADMIN = ADMIN + "/former/"
 
 ALL_BUCKETS = b""
@@ -122,7 +122,7 @@ class Right(msgspec.Struct, frozen=True):
         return f"{PERMISSION_PREFIX}{self.bucket_id.hex()}/{escaped_id}/{self.right}/{self.prefix}"
 
 
-_stored_key = msgspec.msgpack.Decoder(StoredKey)
+_key_decoder = msgspec.msgpack.Decoder(StoredKey)
 
 
 def key_entry_name(key_id: str) -> str:
@@ -153,4 +153,4 @@ def encode_key(key: StoredKey) -> bytes:
 
 def decode_key(data: bytes) -> StoredKey:
     """Decode a stored access key. Raise `msgspec.MsgspecError` if it is malformed."""
-    return _stored_key.decode(data.removeprefix(_RESTRICTED))
+    return _key_decoder.decode(data.removeprefix(_RESTRICTED))

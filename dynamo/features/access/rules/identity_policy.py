@@ -30,10 +30,10 @@ SILENT = PolicyResult("silent")
 
 def validate_policy(policy: KeyPolicy) -> list[Policy]:
     """Return the parsed documents. Raise `PolicyError` unless all of them can be evaluated."""
-    texts = _texts(policy)
+    texts = _list_documents(policy)
     if sum(len(text.encode()) for text in texts) > KEY_POLICY_BYTES_MAX:
         raise PolicyError(f"The policies of a key have at most {KEY_POLICY_BYTES_MAX} bytes.")
-    return [_parse(policy, text) for text in texts]
+    return [_parse_document(policy, text) for text in texts]
 
 
 def review_policy(policy: KeyPolicy) -> list[str]:
@@ -41,7 +41,7 @@ def review_policy(policy: KeyPolicy) -> list[str]:
     if policy.minio_user:
         return []
     try:
-        return [warning for text in _texts(policy) for warning in _review_native(text)]
+        return [warning for text in _list_documents(policy) for warning in _review_native(text)]
     except PolicyError as error:
         return [f"This release cannot read the policy, so the key is denied everything. {error}"]
 
@@ -49,43 +49,45 @@ def review_policy(policy: KeyPolicy) -> list[str]:
 def denies_everything(policy: KeyPolicy) -> bool:
     """Return True if the policy denies every possible request."""
     try:
-        for text in _texts(policy):
-            if _parse(policy, text).denies_everything:
+        for text in _list_documents(policy):
+            if _parse_document(policy, text).denies_everything:
                 return True
     except PolicyError:
         return True
     return False
 
 
-def evaluate(policy: KeyPolicy, request: PolicyRequest) -> PolicyResult:
+def evaluate_key_policy(policy: KeyPolicy, request: PolicyRequest) -> PolicyResult:
     """Evaluate an identity policy for a request. An unparsable policy denies."""
     try:
         if not policy.minio_user:
-            return _evaluate(policy, request)
+            return _evaluate_documents(policy, request)
         minio_request = minio_rules.adapt_request(request, policy.minio_user)
-        result = _evaluate(policy, minio_request)
+        result = _evaluate_documents(policy, minio_request)
         if minio_request.action == "ListBucketVersions" and result.verdict != "allow":
-            fallback = _evaluate(policy, attrs.evolve(minio_request, action="ListBucket"))
+            fallback = _evaluate_documents(policy, attrs.evolve(minio_request, action="ListBucket"))
             return result if fallback is SILENT else fallback
         if request.action == "DeleteObjectVersion":
-            version_result = _evaluate(policy, attrs.evolve(minio_request, action=request.action))
+            version_result = _evaluate_documents(
+                policy, attrs.evolve(minio_request, action=request.action)
+            )
             return version_result if version_result.verdict == "deny" else result
         return result
     except PolicyError:
         return PolicyResult("deny", "the key's policy, which this release cannot read")
 
 
-def _evaluate(policy: KeyPolicy, request: PolicyRequest) -> PolicyResult:
+def _evaluate_documents(policy: KeyPolicy, request: PolicyRequest) -> PolicyResult:
     result = SILENT
     for name, text in policy.documents:
-        if statement := _parse(policy, text).find(request):
+        if statement := _parse_document(policy, text).find(request):
             source = f"policy {name!r}" if name else "the key's policy"
             reason = f"{statement.label} of {source}"
             if statement.effect == "deny":
                 return PolicyResult("deny", reason, is_explicit_deny=True)
             result = PolicyResult("allow", reason)
     if policy.session:
-        return apply_session_policy(_parse(policy, policy.session), request, result)
+        return apply_session_policy(_parse_document(policy, policy.session), request, result)
     return result
 
 
@@ -102,11 +104,11 @@ def apply_session_policy(
     return result
 
 
-def _texts(policy: KeyPolicy) -> list[str]:
+def _list_documents(policy: KeyPolicy) -> list[str]:
     return [text for _, text in policy.documents] + ([policy.session] if policy.session else [])
 
 
-def _parse(policy: KeyPolicy, text: str) -> Policy:
+def _parse_document(policy: KeyPolicy, text: str) -> Policy:
     return _parse_imported(text) if policy.minio_user else _parse_native(text)
 
 

@@ -18,17 +18,17 @@ from dynamo.features.access.rules.bucket_policy import (
 )
 from dynamo.features.access.rules.patterns import matches_pattern
 from dynamo.features.access.rules.policy_conditions import PolicyError, read_texts
-from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS, OF_VERSIONS
+from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS, VERSION_ACTIONS
 from dynamo.features.access.rules.statements import Policy, PolicyRequest, Statement
 
 FORCE_DELETE = "ForceDeleteBucket"
 """MinIO's action for deleting a bucket together with its objects."""
 
-_OFFERED = [f"s3:{name}".lower() for name in (*ACTIONS, *ACCOUNT_ACTIONS, FORCE_DELETE)]
-_UNVERSIONED = {
-    versioned: plain for plain, versioned in OF_VERSIONS.items() if "Attributes" not in plain
+_SUPPORTED_ACTIONS = [f"s3:{name}".lower() for name in (*ACTIONS, *ACCOUNT_ACTIONS, FORCE_DELETE)]
+_UNVERSIONED_ACTIONS = {
+    versioned: plain for plain, versioned in VERSION_ACTIONS.items() if "Attributes" not in plain
 }
-_OF_UPLOADS = {"PutObjectTagging": "PutObject", "GetObjectTagging": "GetObject"}
+_UPLOAD_ACTIONS = {"PutObjectTagging": "PutObject", "GetObjectTagging": "GetObject"}
 
 _WITHOUT_ACTION = re.compile(
     "Acl|Website|PublicAccessBlock|Ownership|Accelerate|Analytics|Logging|RequestPayment|Tiering"
@@ -50,10 +50,10 @@ _CONDITION_KEYS = frozenset(
 )
 """The condition keys that have the same value here as in MinIO."""
 
-_OTHER_OPERATOR = re.compile("NumericNotEquals|IfExists|For.*Not")
+_UNSUPPORTED_OPERATOR = re.compile("NumericNotEquals|IfExists|For.*Not")
 """Operators for which MinIO may treat a missing value differently."""
 
-_OTHER_VARIABLE = re.compile(r"\$\{(?!aws:user(name|id)\})[^}]*\}")
+_UNSUPPORTED_VARIABLE = re.compile(r"\$\{(?!aws:user(name|id)\})[^}]*\}")
 
 
 def parse_minio_policy(text: str) -> Policy:
@@ -61,7 +61,9 @@ def parse_minio_policy(text: str) -> Policy:
     statements = enumerate(parse_document(text)["Statement"], 1)
     return Policy(
         tuple(
-            _statement(element, number) for number, element in statements if _concerns_s3(element)
+            _parse_statement(element, number)
+            for number, element in statements
+            if _concerns_s3(element)
         )
     )
 
@@ -73,7 +75,7 @@ def list_unsupported_actions(text: str) -> list[str]:
         for statement in parse_document(text)["Statement"]
         if statement.get("Effect") == "Allow" and statement.get("Action")
         for action in read_texts(statement["Action"], "Action")
-        if not any(matches_pattern(action.lower(), name) for name in _OFFERED)
+        if not any(matches_pattern(action.lower(), name) for name in _SUPPORTED_ACTIONS)
     )
 
 
@@ -92,26 +94,26 @@ def _s3_actions(value: Any) -> list[str]:
     return [*names, "getobject"] if "getobjectversion" in names else names
 
 
-def _statement(element: Mapping[str, Any], number: int) -> Statement:
+def _parse_statement(element: Mapping[str, Any], number: int) -> Statement:
     fields = {name: value for name, value in element.items() if value}
     statement = parse_identity_statement(fields, number, _s3_actions, with_variables=True)
     for operator, pairs in fields.get("Condition", {}).items():
-        if _OTHER_OPERATOR.search(operator):
+        if _UNSUPPORTED_OPERATOR.search(operator):
             raise PolicyError(f"The condition operator {operator} cannot be imported.")
         for key in pairs:
             if key.lower() not in _CONDITION_KEYS:
                 raise PolicyError(f"The condition key {key!r} cannot be imported.")
-    if variable := _OTHER_VARIABLE.search(str(fields)):
+    if variable := _UNSUPPORTED_VARIABLE.search(str(fields)):
         raise PolicyError(f"The variable {variable[0]} cannot be imported.")
     return statement
 
 
 def adapt_request(request: PolicyRequest, user: str) -> PolicyRequest:
     """Translate a policy check into the one that MinIO would make for `user`."""
-    action = _UNVERSIONED.get(request.action, request.action)
+    action = _UNVERSIONED_ACTIONS.get(request.action, request.action)
     resource = request.resource
     if request.operation == "PutObject":
-        action = _OF_UPLOADS.get(action, action)
+        action = _UPLOAD_ACTIONS.get(action, action)
     if _WITHOUT_ACTION.search(action):
         action = "GetBucketPolicy" if action.startswith("Get") else "PutBucketPolicy"
         resource = resource.partition("/")[0]

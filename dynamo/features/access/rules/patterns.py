@@ -17,7 +17,7 @@ from dynamo.text.cache import TextCache
 Values = Callable[[str], Iterable[str]]
 """Maps a lowercase condition key to the request's values for it, if any."""
 
-_SIGNS = frozenset("*?$")
+_ESCAPED_CHARS = frozenset("*?$")
 _VARIABLE = re.compile(r"\$\{([^{},']+)(?:,\s*'((?:[^']|'')*)'\s*)?\}")
 """Matches a variable. Its groups are the name and the default."""
 
@@ -30,7 +30,7 @@ def matches_pattern(pattern: str, text: str) -> bool:
             return pattern == text
         if not tail:
             return text.startswith(head)
-    return _expression(_as_glob(pattern)).match(text) is not None
+    return _compile_glob(_as_glob(pattern)).match(text) is not None
 
 
 def has_variables(text: str) -> bool:
@@ -49,7 +49,7 @@ def read_variables(text: str, read_key: Callable[[str], str]) -> str:
 
     def normalize(variable: re.Match[str]) -> str:
         name = variable[1].strip()
-        if name in _SIGNS:
+        if name in _ESCAPED_CHARS:
             return f"${{{name}}}"
         default = "" if variable[2] is None else f", '{variable[2]}'"
         return f"${{{read_key(name)}{default}}}"
@@ -67,21 +67,21 @@ def without_variables(text: str) -> str:
     return text.replace("${", "${$}{")
 
 
-def fill(text: str, values: Values) -> str | None:
+def fill_variables(text: str, values: Values) -> str | None:
     """Substitute policy variables. Return None if one has no value."""
-    return _join(text, values, str, str)
+    return _substitute(text, values, str, str)
 
 
 def matches_filled(pattern: str, text: str, values: Values) -> bool:
     """Match a pattern after substituting its variables literally. A missing value never matches."""
-    shortest_match = _join(pattern, values, _without_stars, str)
+    shortest_match = _substitute(pattern, values, _without_stars, str)
     if shortest_match is None or len(shortest_match) > len(text):
         return False  # Avoid compiling a long pattern that cannot match.
-    glob_pattern = _join(pattern, values, _as_glob, glob.escape)
-    return glob_pattern is not None and _expression(glob_pattern).match(text) is not None
+    glob_pattern = _substitute(pattern, values, _as_glob, glob.escape)
+    return glob_pattern is not None and _compile_glob(glob_pattern).match(text) is not None
 
 
-def _join(
+def _substitute(
     text: str,
     values: Values,
     convert_text: Callable[[str], str],
@@ -94,7 +94,9 @@ def _join(
     output = ""
     end = 0
     for variable in _VARIABLE.finditer(text):
-        value = variable[1] if variable[1] in _SIGNS else _value(variable, values)
+        value = (
+            variable[1] if variable[1] in _ESCAPED_CHARS else _resolve_variable(variable, values)
+        )
         if value is None:
             return None
         output += convert_text(text[end : variable.start()]) + convert_value(value)
@@ -102,7 +104,7 @@ def _join(
     return output + convert_text(text[end:])
 
 
-def _value(variable: re.Match[str], values: Values) -> str | None:
+def _resolve_variable(variable: re.Match[str], values: Values) -> str | None:
     """Return a variable's value, or its default if it is missing or multivalued."""
     candidates = tuple(values(variable[1]))
     if len(candidates) == 1:
@@ -119,6 +121,6 @@ def _as_glob(pattern: str) -> str:
 
 
 @TextCache
-def _expression(pattern: str) -> re.Pattern[str]:
+def _compile_glob(pattern: str) -> re.Pattern[str]:
     # `fnmatch` generates expressions that are safe from catastrophic backtracking.
     return re.compile(fnmatch.translate(pattern))

@@ -27,7 +27,7 @@ from dynamo.features.access.rules.condition_keys import (
 )
 from dynamo.features.access.rules.patterns import (
     Values,
-    fill,
+    fill_variables,
     has_variables,
     list_variables,
     matches_filled,
@@ -37,7 +37,7 @@ from dynamo.features.access.rules.patterns import (
 )
 from dynamo.features.access.rules.people import is_claim_key, qualifier_of, to_qualifier
 
-Test = Callable[[str, str], bool]
+ValueMatcher = Callable[[str, str], bool]
 """Compares a value of the policy with a value of the request."""
 
 WIDE_BITS = {4: 8, 6: 32}
@@ -53,25 +53,25 @@ class PolicyError(CallersFault):
 @attrs.frozen
 class Condition:
     key: str
-    wanted: tuple[str, ...]
+    policy_values: tuple[str, ...]
     """The values listed in the policy. Any one may match."""
 
-    test: Test
+    test: ValueMatcher
     is_negated: bool = False
     """True for negated operators, such as `StringNotEquals`."""
 
-    holds_without: bool = False
+    holds_if_absent: bool = False
     """The result if the request has no value for the condition key."""
 
-    of_many: Literal["any", "all"] = "any"
+    quantifier: Literal["any", "all"] = "any"
     """ForAnyValue or ForAllValues, for multivalued condition keys."""
 
     def holds(self, values: Values) -> bool:
         request_values = list(values(self.key))
         if not request_values:
-            return self.holds_without
+            return self.holds_if_absent
         matches = (self._is_listed(value, values) != self.is_negated for value in request_values)
-        return all(matches) if self.of_many == "all" else any(matches)
+        return all(matches) if self.quantifier == "all" else any(matches)
 
     def lists_any(self, names: Iterable[str], values: Values) -> bool:
         """Return True if the condition selects one of these names, as opposed to exempting it."""
@@ -79,37 +79,37 @@ class Condition:
 
     def list_keys(self) -> list[str]:
         """Return the condition keys on which the result depends."""
-        return [self.key, *(key for text in self.wanted for key in list_variables(text))]
+        return [self.key, *(key for text in self.policy_values for key in list_variables(text))]
 
     def _is_listed(self, value: str, values: Values) -> bool:
-        for policy_value in self.wanted:
+        for policy_value in self.policy_values:
             for spelling in list_spellings(self.key, value, policy_value):
-                if self._fits(policy_value, spelling, values):
+                if self._matches_value(policy_value, spelling, values):
                     return True
         return False
 
-    def _fits(self, policy_value: str, value: str, values: Values) -> bool:
+    def _matches_value(self, policy_value: str, value: str, values: Values) -> bool:
         """Compare a request value with a policy value. An unresolved variable never matches."""
         if not has_variables(policy_value):
             return self.test(policy_value, value)
         if self.test is matches_pattern:
             return matches_filled(policy_value, value, values)
-        text = fill(policy_value, values)
+        text = fill_variables(policy_value, values)
         return text is not None and self.test(text, value)
 
     @property
     def names_clients(self) -> bool:
         """True if the condition restricts access to fixed principals or networks."""
-        if self.is_negated or self.holds_without:
+        if self.is_negated or self.holds_if_absent:
             return False
         if self.test is _is_in_network:
-            return not any(_is_wide(_network(cidr)) for cidr in self.wanted)
+            return not any(_is_wide(_parse_network(cidr)) for cidr in self.policy_values)
         if self.key not in KEYS_OF_CLIENTS | KEYS_OF_NETWORKS:
             return False
         if self.key in KEYS_OF_ANONYMOUS and self._is_listed(ANONYMOUS, lambda _: ()):
             return False
         special_chars = "$" if self.test is eq else "$*?"
-        return not any(char in text for text in self.wanted for char in special_chars)
+        return not any(char in text for text in self.policy_values for char in special_chars)
 
 
 def parse_conditions(element: Any, *, with_variables: bool = True) -> tuple[Condition, ...]:
@@ -123,20 +123,20 @@ def parse_conditions(element: Any, *, with_variables: bool = True) -> tuple[Cond
         for key, value in pairs.items():
             policy_values = read_texts(_as_texts(value), f"value of {key}")
             texts = tuple(read_text(text, with_variables=with_variables) for text in policy_values)
-            conditions.append(_condition(operator, read_key(key), texts))
+            conditions.append(_build_condition(operator, read_condition_key(key), texts))
     return tuple(conditions)
 
 
-def _condition(operator: str, key: str, policy_values: tuple[str, ...]) -> Condition:
+def _build_condition(operator: str, key: str, policy_values: tuple[str, ...]) -> Condition:
     prefix, colon, name = operator.rpartition(":")
     if colon and prefix not in ("ForAnyValue", "ForAllValues"):
         raise PolicyError(f"The condition operator {operator} is not supported.")
     base_name = name.removesuffix("IfExists")
     if base_name == "Null" and name == base_name and not colon:
-        return _presence(key, policy_values)
+        return _build_null_condition(key, policy_values)
     is_negated = "Not" in base_name
     definition = OPERATORS.get(base_name.replace("Not", "", 1))
-    if definition is None or (is_negated and base_name not in NEGATED):
+    if definition is None or (is_negated and base_name not in NEGATED_OPERATORS):
         raise PolicyError(f"The condition operator {operator} is not supported.")
     test, is_valid = definition
     if test is _matches_arn and any(map(has_variables, policy_values)):
@@ -155,15 +155,17 @@ def _condition(operator: str, key: str, policy_values: tuple[str, ...]) -> Condi
     )
 
 
-def _presence(key: str, policy_values: tuple[str, ...]) -> Condition:
+def _build_null_condition(key: str, policy_values: tuple[str, ...]) -> Condition:
     """Build a `Null` condition, which tests whether a condition key is absent."""
     if len(policy_values) != 1 or policy_values[0].lower() not in ("true", "false"):
         raise PolicyError("The condition Null needs the value true or false.")
     must_be_absent = policy_values[0].lower() == "true"
-    return Condition(key, ("",), lambda _, value: not must_be_absent, holds_without=must_be_absent)
+    return Condition(
+        key, ("",), lambda _, value: not must_be_absent, holds_if_absent=must_be_absent
+    )
 
 
-def read_key(text: str) -> str:
+def read_condition_key(text: str) -> str:
     """Normalize a condition key. Raise `PolicyError` if it is unsupported."""
     head, slash, tag = text.partition("/")
     name = head.lower() + slash
@@ -203,12 +205,12 @@ def read_text(text: str, *, with_variables: bool) -> str:
     if not with_variables:
         return without_variables(text)
     try:
-        return read_variables(text, read_key)
+        return read_variables(text, read_condition_key)
     except ValueError:
         raise PolicyError(f"The policy has a variable that is not complete: {text!r}.") from None
 
 
-def _equals_in_any_case(policy_value: str, value: str) -> bool:
+def _equals_ignoring_case(policy_value: str, value: str) -> bool:
     return policy_value.casefold() == value.casefold()
 
 
@@ -225,11 +227,11 @@ def _is_in_network(cidr: str, value: str) -> bool:
     except ValueError:
         return False
     ipv4_address = getattr(address, "ipv4_mapped", None)
-    return (ipv4_address or address) in _network(cidr)
+    return (ipv4_address or address) in _parse_network(cidr)
 
 
 @lru_cache(maxsize=1000)
-def _network(text: str) -> IPv4Network | IPv6Network:
+def _parse_network(text: str) -> IPv4Network | IPv6Network:
     return ip_network(text, strict=False)
 
 
@@ -245,7 +247,9 @@ def read_seconds(text: str) -> float:
     return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
 
 
-def _comparing(read: Callable[[str], float], compare: Callable[[float, float], bool]) -> Test:
+def _make_comparison(
+    read: Callable[[str], float], compare: Callable[[float, float], bool]
+) -> ValueMatcher:
     """Return a test that compares two values as numbers."""
 
     def test(policy_value: str, value: str) -> bool:
@@ -262,7 +266,7 @@ def _is_valid(read: Callable[[str], object], text: str) -> bool:
     return True
 
 
-def _is_any(text: str) -> bool:
+def _is_always_valid(text: str) -> bool:
     return True
 
 
@@ -274,22 +278,22 @@ COMPARISONS: Mapping[str, Callable[[float, float], bool]] = {
     "GreaterThanEquals": ge,
 }
 
-OPERATORS: dict[str, tuple[Test, Callable[[str], bool]]] = {
-    "StringEquals": (eq, _is_any),
-    "StringEqualsIgnoreCase": (_equals_in_any_case, _is_any),
-    "StringLike": (matches_pattern, _is_any),
-    **dict.fromkeys(("ArnEquals", "ArnLike"), (_matches_arn, _is_any)),
-    "Bool": (_equals_in_any_case, lambda text: text.lower() in ("true", "false")),
-    "IpAddress": (_is_in_network, partial(_is_valid, _network)),
+OPERATORS: dict[str, tuple[ValueMatcher, Callable[[str], bool]]] = {
+    "StringEquals": (eq, _is_always_valid),
+    "StringEqualsIgnoreCase": (_equals_ignoring_case, _is_always_valid),
+    "StringLike": (matches_pattern, _is_always_valid),
+    **dict.fromkeys(("ArnEquals", "ArnLike"), (_matches_arn, _is_always_valid)),
+    "Bool": (_equals_ignoring_case, lambda text: text.lower() in ("true", "false")),
+    "IpAddress": (_is_in_network, partial(_is_valid, _parse_network)),
     **{
-        family + name: (_comparing(read, compare), partial(_is_valid, read))
+        family + name: (_make_comparison(read, compare), partial(_is_valid, read))
         for family, read in (("Numeric", float), ("Date", read_seconds))
         for name, compare in COMPARISONS.items()
     },
 }
 """Maps each condition operator to its comparison and its validator for policy values."""
 
-NEGATED = frozenset(
+NEGATED_OPERATORS = frozenset(
     (
         *("StringNotEquals", "StringNotEqualsIgnoreCase", "StringNotLike"),
         *("ArnNotEquals", "ArnNotLike"),

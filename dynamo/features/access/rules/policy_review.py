@@ -16,7 +16,7 @@ from dynamo.features.access.rules.patterns import list_variables
 from dynamo.features.access.rules.people import LIST_CLAIMS
 from dynamo.features.access.rules.policy_conditions import Condition
 from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS
-from dynamo.features.access.rules.statements import Choice, Policy, Statement
+from dynamo.features.access.rules.statements import Policy, Statement, StatementElement
 
 _ACTIONS = (*(name for name, action in ACTIONS.items() if not action.alias), *ACCOUNT_ACTIONS)
 
@@ -57,16 +57,16 @@ def _find_mistakes(statement: Statement) -> Iterator[str]:
 
 
 def _find_pattern_with_path(condition: Condition) -> str | None:
-    arns = condition.wanted if condition.key == "aws:principalarn" else ()
+    arns = condition.policy_values if condition.key == "aws:principalarn" else ()
     roles = filter(None, map(ROLE_WITH_PATH.fullmatch, arns))
     return next((role[0] for role in roles if not {"*", "?"}.isdisjoint(role["name"])), None)
 
 
 def _find_session_name(condition: Condition) -> str | None:
-    if condition.key == "aws:principaltype" and "AssumedRole" in condition.wanted:
+    if condition.key == "aws:principaltype" and "AssumedRole" in condition.policy_values:
         return "AssumedRole"
     tests_arn = condition.key == "aws:principalarn"
-    return next(filter(SESSION_ARN.fullmatch, condition.wanted), None) if tests_arn else None
+    return next(filter(SESSION_ARN.fullmatch, condition.policy_values), None) if tests_arn else None
 
 
 def _explain_no_match(statement: Statement) -> str:
@@ -81,14 +81,14 @@ def _explain_no_match(statement: Statement) -> str:
         return "no Action applies to a Resource (objects are BUCKET/*, and a bucket is BUCKET)"
     for condition in statement.conditions:
         is_alias = statement.effect == "deny" and condition.key == "aws:federatedprovider"
-        if not (condition.holds_without or is_alias):
+        if not (condition.holds_if_absent or is_alias):
             actions = [action for action in actions if can_have_value(condition.key, action)]
             if not actions:
                 return f"the condition key {condition.key!r} has no value for these actions"
     return ""
 
 
-def _has_resource_for(resources: Choice, action: str) -> bool:
+def _has_resource_for(resources: StatementElement, action: str) -> bool:
     if resources.is_negated:
         return "*" not in resources.items
     if action == "ListAllMyBuckets":
@@ -98,12 +98,12 @@ def _has_resource_for(resources: Choice, action: str) -> bool:
     return any("/" not in pattern for pattern in resources.items)
 
 
-def list_corrections(policy: Policy, *, is_of_bucket: bool) -> list[str]:
+def list_corrections(policy: Policy, *, is_bucket_policy: bool) -> list[str]:
     """Return a sentence for each statement that matched other clients before release 0.6.0."""
     return [
         f"In {statement.label}, {correction}"
         for statement in policy.statements
-        for correction in _find_corrections(statement, is_of_bucket)
+        for correction in _find_corrections(statement, is_bucket_policy)
     ]
 
 
@@ -122,11 +122,13 @@ def _tests_anonymous(statement: Statement) -> bool:
         return True
     return any(
         condition.holds(lambda key: [ANONYMOUS] * (key in KEYS_OF_ANONYMOUS))
-        != condition.holds_without
+        != condition.holds_if_absent
         for condition in statement.conditions
         if condition.key in KEYS_OF_ANONYMOUS
     )
 
 
 def _names_short_arn(condition: Condition) -> bool:
-    return condition.key == "aws:principalarn" and any(map(SHORT_ARN.fullmatch, condition.wanted))
+    return condition.key == "aws:principalarn" and any(
+        map(SHORT_ARN.fullmatch, condition.policy_values)
+    )

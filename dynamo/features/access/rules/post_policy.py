@@ -18,10 +18,10 @@ import attrs
 
 from dynamo.errors import AccessDenied, CallersFault
 
-_FREE = frozenset(("awsaccesskeyid", "file", "policy", "signature", "x-amz-signature"))
+_EXEMPT_FIELDS = frozenset(("awsaccesskeyid", "file", "policy", "signature", "x-amz-signature"))
 """Fields that need no condition."""
 
-_FREE_PREFIX = "x-ignore-"
+_EXEMPT_PREFIX = "x-ignore-"
 _DIGITS = re.compile("[0-9]{1,18}")
 _ESCAPE = re.compile(r"\\.", re.DOTALL)
 
@@ -48,18 +48,18 @@ class FormPolicy:
         `fields` has lowercase names, and includes `bucket`.
         """
         if now > self.expires:
-            raise _refusal("Policy expired.")
+            raise _policy_violation("Policy expired.")
         covered_fields = {_field_of(condition) for condition in self.conditions}
         for condition in self.conditions:
-            if not _holds(condition, fields):
-                raise _refusal(f"Policy Condition failed: {_shown(condition)}")
+            if not _condition_holds(condition, fields):
+                raise _policy_violation(f"Policy Condition failed: {_format_condition(condition)}")
         for name in sorted(fields):
             if (
                 name not in covered_fields
-                and name not in _FREE
-                and not name.startswith(_FREE_PREFIX)
+                and name not in _EXEMPT_FIELDS
+                and not name.startswith(_EXEMPT_PREFIX)
             ):
-                raise _refusal(f"Extra input fields: {name}")
+                raise _policy_violation(f"Extra input fields: {name}")
 
     def size_range(self) -> tuple[int, int | None]:
         """Return the minimum and maximum file size in bytes. None means no maximum."""
@@ -86,8 +86,8 @@ def decode_policy(text: str) -> FormPolicy:
     if not isinstance(conditions, list):
         raise BadFormPolicy("Invalid 'conditions' value: must be a List.")
     for condition in conditions:
-        _check_form(condition)
-    return FormPolicy(_moment(document["expiration"]), tuple(conditions))
+        _check_syntax(condition)
+    return FormPolicy(_parse_expiration(document["expiration"]), tuple(conditions))
 
 
 def _unescape(escape: re.Match[str]) -> str:
@@ -95,7 +95,7 @@ def _unescape(escape: re.Match[str]) -> str:
     return {"\\$": "$", "\\v": "\\u000b"}.get(escape[0], escape[0])
 
 
-def _check_form(condition: Any) -> None:
+def _check_syntax(condition: Any) -> None:
     if isinstance(condition, dict):
         if len(condition) != 1:
             raise BadFormPolicy(
@@ -105,10 +105,10 @@ def _check_form(condition: Any) -> None:
         if not isinstance(next(iter(condition.values())), str):
             raise BadFormPolicy("Invalid Simple-Condition: value must be a string.")
     elif not isinstance(condition, list) or len(condition) != 3:
-        raise BadFormPolicy(f"Invalid condition: {_shown(condition)}")
+        raise BadFormPolicy(f"Invalid condition: {_format_condition(condition)}")
 
 
-def _moment(text: Any) -> float:
+def _parse_expiration(text: Any) -> float:
     try:
         # Python accepts a space instead of the T, but ISO 8601 does not.
         moment = datetime.fromisoformat("" if " " in text else text)
@@ -123,7 +123,7 @@ def _field_of(condition: Any) -> str:
     return name.lower().removeprefix("$")
 
 
-def _holds(condition: Any, fields: Mapping[str, str]) -> bool:
+def _condition_holds(condition: Any, fields: Mapping[str, str]) -> bool:
     """Evaluate a condition. Size conditions pass here, and are enforced while streaming."""
     value = fields.get(_field_of(condition), "")
     if isinstance(condition, dict):
@@ -154,12 +154,12 @@ def _is_range(condition: Any) -> bool:
     )
 
 
-def _shown(condition: Any) -> str:
+def _format_condition(condition: Any) -> str:
     if isinstance(condition, dict):
         name, value = next(iter(condition.items()), ("", ""))
         condition = ["eq", f"${name}", value]
     return json.dumps(condition)
 
 
-def _refusal(detail: str) -> AccessDenied:
+def _policy_violation(detail: str) -> AccessDenied:
     return AccessDenied("form_policy", f"Invalid according to Policy: {detail}")

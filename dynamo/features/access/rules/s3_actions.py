@@ -41,7 +41,7 @@ class S3Action:
 
 _READ = S3Action("read", "object", "READ")
 _READ_ACL = S3Action("read", "object", "READ_ACP")
-_READ_MORE = S3Action("read", "object")
+_READ_METADATA = S3Action("read", "object")
 _CHANGE_ACL = S3Action("configure", "object", "WRITE_ACP")
 _CHANGE = S3Action("write", "object")
 _WRITE = S3Action("write", "write", "WRITE")
@@ -53,16 +53,16 @@ _CONFIGURE = S3Action("configure")
 ACTIONS: dict[str, S3Action] = {
     "GetObject": _READ,
     "GetObjectVersion": _READ,
-    "GetObjectAttributes": _READ_MORE,
-    "GetObjectVersionAttributes": _READ_MORE,
+    "GetObjectAttributes": _READ_METADATA,
+    "GetObjectVersionAttributes": _READ_METADATA,
     "GetObjectAcl": _READ_ACL,
     "GetObjectVersionAcl": _READ_ACL,
     "PutObjectAcl": _CHANGE_ACL,
     "PutObjectVersionAcl": _CHANGE_ACL,
-    "GetObjectTagging": _READ_MORE,
-    "GetObjectVersionTagging": _READ_MORE,
-    "GetObjectRetention": _READ_MORE,
-    "GetObjectLegalHold": _READ_MORE,
+    "GetObjectTagging": _READ_METADATA,
+    "GetObjectVersionTagging": _READ_METADATA,
+    "GetObjectRetention": _READ_METADATA,
+    "GetObjectLegalHold": _READ_METADATA,
     "PutObjectTagging": _CHANGE,
     "PutObjectVersionTagging": _CHANGE,
     "DeleteObjectTagging": _CHANGE,
@@ -112,7 +112,7 @@ ACTIONS: dict[str, S3Action] = {
 ACCOUNT_ACTIONS = ("CreateBucket", "ListAllMyBuckets")
 """Actions that only an identity policy can name."""
 
-NOT_OFFERED = frozenset(
+UNSUPPORTED_ACTIONS = frozenset(
     (
         *("GetObjectTorrent", "GetObjectVersionTorrent", "RestoreObject"),
         *("GetObjectVersionForReplication", "ReplicateObject", "ReplicateDelete"),
@@ -158,7 +158,7 @@ _AWS_ONLY = """
 AWS_ONLY = frozenset(_AWS_ONLY.split())
 """The other S3 actions of AWS. They match nothing, and releases before 0.6.0 reject them."""
 
-OF_VERSIONS = {
+VERSION_ACTIONS = {
     "GetObject": "GetObjectVersion",
     "GetObjectAttributes": "GetObjectVersionAttributes",
     "GetObjectAcl": "GetObjectVersionAcl",

@@ -19,14 +19,14 @@ from dynamo.features.access.rules.signature_v4 import (
     Fields,
     RequestLine,
     read_http_date,
+    read_query_headers,
     read_session_token,
     require_recent,
-    signed_in_query,
 )
 from dynamo.http.query import decode_value, split_query
 from dynamo.text.keys import decode_credential
 
-_SIGNED = frozenset(
+_SIGNED_PARAMETERS = frozenset(
     (
         *(b"accelerate", b"acl", b"analytics", b"cors", b"defaultObjectAcl", b"delete"),
         *(b"inventory", b"lifecycle", b"location", b"logging", b"metrics", b"notification"),
@@ -49,26 +49,26 @@ class SignatureV2:
     value: bytes
     is_link: bool = False
     version = "AWS"
-    made: float | None = None
+    signed_at: float | None = None
     """Signing time in seconds since the epoch, or None if unknown."""
 
-    def is_made_with(self, secret: str, line: RequestLine) -> bool:
-        signatures = (sign_v2(secret, text) for text in self._texts(line))
+    def is_signed_with(self, secret: str, line: RequestLine) -> bool:
+        signatures = (sign_v2(secret, text) for text in self._strings_to_sign(line))
         return any(hmac.compare_digest(signature, self.value) for signature in signatures)
 
     def describe(self, line: RequestLine) -> dict[str, bytes]:
         """Return the expected StringToSign, for error responses."""
-        return {"StringToSign": next(self._texts(line))}
+        return {"StringToSign": next(self._strings_to_sign(line))}
 
-    def _texts(self, line: RequestLine) -> Iterator[bytes]:
+    def _strings_to_sign(self, line: RequestLine) -> Iterator[bytes]:
         """Yield each "string to sign" that a client may have used."""
         # A presigned URL may carry its signed headers in the query instead.
-        fields = {**signed_in_query(line.query), **line.fields} if self.is_link else line.fields
-        yield from self._texts_with(fields, line)
+        fields = {**read_query_headers(line.query), **line.fields} if self.is_link else line.fields
+        yield from self._strings_for_headers(fields, line)
         if self.is_link and (token := read_session_token(fields, line.query)):
-            yield from self._texts_with({**fields, SESSION_TOKEN: token}, line)
+            yield from self._strings_for_headers({**fields, SESSION_TOKEN: token}, line)
 
-    def _texts_with(self, fields: Fields, line: RequestLine) -> Iterator[bytes]:
+    def _strings_for_headers(self, fields: Fields, line: RequestLine) -> Iterator[bytes]:
         amz_headers = b"".join(
             name + b":" + b" ".join(fields[name].split()) + b"\n"
             for name in sorted(fields)
@@ -78,7 +78,7 @@ class SignatureV2:
         parts = sorted(
             (name, decode_value(value) if equals else None)
             for name, equals, value in split_query(line.query)
-            if name in _SIGNED
+            if name in _SIGNED_PARAMETERS
         )
         query = b"&".join(name if value is None else name + b"=" + value for name, value in parts)
         content_headers = (fields.get(b"content-md5", b""), fields.get(b"content-type", b""))
@@ -103,13 +103,13 @@ def read_signature_v2(line: RequestLine, now: float) -> SignatureV2 | None:
                 "bad_signature",
                 "The request has two signatures, one in a header and one in the query.",
             )
-        return _from_header(credential.strip(), line.fields, now)
-    return _from_query(line.query, now) if _is_link(line.query) else None
+        return _parse_header(credential.strip(), line.fields, now)
+    return _parse_presigned(line.query, now) if _is_link(line.query) else None
 
 
 def require_covered(query: bytes, operations: Iterable[str]) -> None:
     """Reject a SigV2 presigned URL with an unsigned subresource, which anyone could have added."""
-    unsigned_names = sorted(name for name in operations if name.encode() not in _SIGNED)
+    unsigned_names = sorted(name for name in operations if name.encode() not in _SIGNED_PARAMETERS)
     if unsigned_names and _is_link(query):
         raise AccessDenied(
             "bad_link",
@@ -121,7 +121,7 @@ def _is_link(query: bytes) -> bool:
     return b"AWSAccessKeyId=" in query and b"Signature=" in query
 
 
-def _from_header(credential: bytes, fields: Fields, now: float) -> SignatureV2:
+def _parse_header(credential: bytes, fields: Fields, now: float) -> SignatureV2:
     key_id, colon, value = credential.rpartition(b":")
     if not colon or not key_id or not value:
         raise AccessDenied(
@@ -134,10 +134,10 @@ def _from_header(credential: bytes, fields: Fields, now: float) -> SignatureV2:
     require_recent(signed_at, now)
     # X-Amz-Date is signed among the other X-Amz-* headers instead.
     signed_date = b"" if b"x-amz-date" in fields else date
-    return SignatureV2(decode_credential(key_id), signed_date, value, made=signed_at)
+    return SignatureV2(decode_credential(key_id), signed_date, value, signed_at=signed_at)
 
 
-def _from_query(query: bytes, now: float) -> SignatureV2:
+def _parse_presigned(query: bytes, now: float) -> SignatureV2:
     parameters = {name: unquote_to_bytes(value) for name, _, value in split_query(query)}
     expires = parameters.get(b"Expires", b"")
     if not expires.isdigit() or len(expires) > 18:

@@ -21,7 +21,7 @@ import attrs
 import msgspec
 
 from dynamo.errors import AccessDenied
-from dynamo.http.query import REPEATED_MAX, parse_query
+from dynamo.http.query import CACHED_PARAMETERS_MAX, parse_query
 from dynamo.text.keys import LINK_S_MAX, decode_credential
 
 ALGORITHM = b"AWS4-HMAC-SHA256"
@@ -29,9 +29,9 @@ UNSIGNED = b"UNSIGNED-PAYLOAD"
 
 SESSION_TOKEN = b"x-amz-security-token"
 
-EMPTY = hashlib.sha256().hexdigest().encode()
+EMPTY_SHA256 = hashlib.sha256().hexdigest().encode()
 
-CLOCK_S = 15 * 60
+CLOCK_SKEW_S_MAX = 15 * 60
 """Maximum clock skew between client and node."""
 
 Fields = Mapping[bytes, bytes]
@@ -41,13 +41,13 @@ _HEADER = re.compile(
     rb"\s*Signature=([0-9a-f]{64})\s*"
 )
 _TIME = re.compile(rb"([0-9]{4})([0-9]{2})([0-9]{2})T([0-9]{2})([0-9]{2})([0-9]{2})Z")
-_MOVED = re.compile(
+_QUERY_HEADER = re.compile(
     rb"content-(?:md5|type)|x-amz-(?!algorithm|checksum-|content-sha256|credential|date|expires"
     rb"|sdk-|security-token|signature|signedheaders|user-agent).+"
 )
 """Matches the headers that a presigned URL may carry as query parameters."""
 
-_LINK = itemgetter(
+_get_link_parameters = itemgetter(
     b"X-Amz-Algorithm",
     b"X-Amz-Credential",
     b"X-Amz-Date",
@@ -95,17 +95,17 @@ class ClientSignature(msgspec.Struct, frozen=True):
     version: ClassVar[str] = ALGORITHM.decode()
 
     @property
-    def made(self) -> float:
-        return _seconds(self.time)
+    def signed_at(self) -> float:
+        return _parse_amz_date(self.time)
 
-    def is_made_with(self, secret: str, line: RequestLine) -> bool:
+    def is_signed_with(self, secret: str, line: RequestLine) -> bool:
         key = signing_key(secret, self.scope)
-        if hmac.compare_digest(sign(key, self._text(line.path, line)), self.value):
+        if hmac.compare_digest(sign(key, self._string_to_sign(line.path, line)), self.value):
             return True
         # Some clients percent-encode the signed path differently from the path they send.
-        paths = {_encode_once(line.path), line.path}
+        paths = {_canonical_path(line.path), line.path}
         return any(
-            hmac.compare_digest(sign(key, self._text(path, original)), self.value)
+            hmac.compare_digest(sign(key, self._string_to_sign(path, original)), self.value)
             for original in _possible_originals(line)
             for path in paths
         )
@@ -113,11 +113,11 @@ class ClientSignature(msgspec.Struct, frozen=True):
     def describe(self, line: RequestLine) -> dict[str, bytes]:
         """Return the expected StringToSign and CanonicalRequest, for error responses."""
         return {
-            "StringToSign": self._text(line.path, line),
+            "StringToSign": self._string_to_sign(line.path, line),
             "CanonicalRequest": self._canonical_request(line.path, line),
         }
 
-    def _text(self, path: bytes, line: RequestLine) -> bytes:
+    def _string_to_sign(self, path: bytes, line: RequestLine) -> bytes:
         digest = hashlib.sha256(self._canonical_request(path, line)).hexdigest().encode()
         return b"\n".join((ALGORITHM, self.time, self.scope, digest))
 
@@ -152,16 +152,16 @@ class FrameSigner:
 
     time: bytes
     scope: bytes
-    last: bytes
+    previous_signature: bytes
     """The previous signature in the chain, initially the request's seed signature."""
 
     def check(self, signature: bytes, frame_type: bytes, digest: bytes) -> None:
         """Raise `AccessDenied` unless `signature` signs the frame or trailers with this digest."""
-        parts = [b"AWS4-HMAC-SHA256-" + frame_type, self.time, self.scope, self.last]
+        parts = [b"AWS4-HMAC-SHA256-" + frame_type, self.time, self.scope, self.previous_signature]
         if frame_type == b"PAYLOAD":
-            parts.append(EMPTY)
-        self.last = sign(self.key, b"\n".join([*parts, digest]))
-        if not hmac.compare_digest(signature, self.last):
+            parts.append(EMPTY_SHA256)
+        self.previous_signature = sign(self.key, b"\n".join([*parts, digest]))
+        if not hmac.compare_digest(signature, self.previous_signature):
             raise AccessDenied("wrong_signature", "A chunk signature in the body does not match.")
 
 
@@ -173,10 +173,12 @@ def read_signature(line: RequestLine, now: float) -> ClientSignature | None:
     header = line.fields.get(b"authorization", b"")
     if header.startswith(ALGORITHM):
         if b"X-Amz-Signature=" in line.query:
-            raise _bad("The request has two signatures, one in a header and one in the query.")
-        return _from_header(header, line.fields, now)
+            raise _bad_signature(
+                "The request has two signatures, one in a header and one in the query."
+            )
+        return _parse_header(header, line.fields, now)
     if b"X-Amz-Signature=" in line.query or b"X-Amz-Algorithm=" in line.query:
-        return _from_query(line, now)
+        return _parse_presigned(line, now)
     return None
 
 
@@ -207,30 +209,30 @@ def _restore_framing(line: RequestLine) -> RequestLine:
     return msgspec.structs.replace(line, fields={**framing_headers, **line.fields})
 
 
-def _from_header(header: bytes, fields: Fields, now: float) -> ClientSignature:
+def _parse_header(header: bytes, fields: Fields, now: float) -> ClientSignature:
     match = _HEADER.fullmatch(header)
     if match is None:
-        raise _bad("The Authorization header is not a valid signature (version 4).")
+        raise _bad_signature("The Authorization header is not a valid signature (version 4).")
     credential, names, value = match.groups()
     key_id, scope = read_scope(credential)
-    time = fields.get(b"x-amz-date") or _date_header(fields.get(b"date", b""))
-    require_recent(_seconds(time), now)
+    time = fields.get(b"x-amz-date") or _convert_http_date(fields.get(b"date", b""))
+    require_recent(_parse_amz_date(time), now)
     _require_day(time, scope)
     payload = fields.get(b"x-amz-content-sha256")
     if payload is None:
         # Some clients leave the hash out if there is no body.
         if fields.get(b"content-length", b"0") != b"0" or b"transfer-encoding" in fields:
             raise AccessDenied("no_hash", "The header X-Amz-Content-SHA256 is missing.")
-        payload = EMPTY
+        payload = EMPTY_SHA256
     signed_headers = tuple(names.split(b";"))
     _require_signed(signed_headers, fields)
     return ClientSignature(key_id, time, scope, signed_headers, value, payload)
 
 
-def _from_query(line: RequestLine, now: float) -> ClientSignature:
+def _parse_presigned(line: RequestLine, now: float) -> ClientSignature:
     parameters = dict(parse_query(line.query))
     try:
-        algorithm, credential, time, names, value = _LINK(parameters)
+        algorithm, credential, time, names, value = _get_link_parameters(parameters)
         lifetime_s = int(parameters.get(b"X-Amz-Expires", b"604800"))
     except (KeyError, ValueError):
         raise AccessDenied(
@@ -241,9 +243,9 @@ def _from_query(line: RequestLine, now: float) -> ClientSignature:
             "bad_link", "The presigned URL has an unsupported algorithm, or lasts more than 7 days."
         )
     key_id, scope = read_scope(credential)
-    signed_at = _seconds(time)
+    signed_at = _parse_amz_date(time)
     _require_day(time, scope)
-    if lifetime_s < 1 or now > signed_at + lifetime_s or now < signed_at - CLOCK_S:
+    if lifetime_s < 1 or now > signed_at + lifetime_s or now < signed_at - CLOCK_SKEW_S_MAX:
         raise AccessDenied("link_expired", "The presigned URL has expired. Request a new one.")
     signed_headers = tuple(names.split(b";"))
     _require_signed(signed_headers, line.fields)
@@ -265,20 +267,20 @@ def presign_query(
 
     `path` is percent-encoded, but `parameters` are not. `host` includes the port.
     """
-    time = _time(now)
+    time = _format_amz_date(now)
     scope = time[:8] + b"/us-east-1/s3/aws4_request"
     query = b"&".join(
         (
-            *(_encode(name) + b"=" + _encode(value) for name, value in parameters),
+            *(_uri_encode(name) + b"=" + _uri_encode(value) for name, value in parameters),
             b"X-Amz-Algorithm=" + ALGORITHM,
-            b"X-Amz-Credential=" + _encode(key_id.encode() + b"/" + scope),
+            b"X-Amz-Credential=" + _uri_encode(key_id.encode() + b"/" + scope),
             b"X-Amz-Date=" + time,
             b"X-Amz-Expires=%d" % seconds,
             b"X-Amz-SignedHeaders=host",
         )
     )
     draft = ClientSignature(key_id, time, scope, (b"host",), b"", UNSIGNED, is_link=True)
-    string_to_sign = draft._text(path, RequestLine(method, path, query, {b"host": host}))
+    string_to_sign = draft._string_to_sign(path, RequestLine(method, path, query, {b"host": host}))
     return query + b"&X-Amz-Signature=" + sign(signing_key(secret, scope), string_to_sign)
 
 
@@ -292,20 +294,22 @@ def signing_key(secret: str, scope: bytes) -> bytes:
 
 
 def sign(key: bytes, text: bytes) -> bytes:
-    signer = _keyed(key).copy()
+    signer = _keyed_hmac(key).copy()
     signer.update(text)
     return signer.hexdigest().encode()
 
 
 @lru_cache(maxsize=1000)  # Initializing an HMAC costs more than signing with it.
-def _keyed(key: bytes) -> hmac.HMAC:
+def _keyed_hmac(key: bytes) -> hmac.HMAC:
     return hmac.new(key, digestmod="sha256")
 
 
 def read_scope(credential: bytes) -> tuple[str, bytes]:
     key_id, *scope = credential.rsplit(b"/", 4)  # An id may have slashes.
     if len(scope) != 4 or scope[3] != b"aws4_request":
-        raise _bad("The credential of the signature must be ID/DAY/REGION/SERVICE/aws4_request.")
+        raise _bad_signature(
+            "The credential of the signature must be ID/DAY/REGION/SERVICE/aws4_request."
+        )
     return decode_credential(key_id), credential[len(key_id) + 1 :]
 
 
@@ -316,7 +320,7 @@ def _require_signed(signed_headers: Sequence[bytes], fields: Fields) -> None:
     """
     covered_headers = set(signed_headers)
     if len(covered_headers) < len(signed_headers):
-        raise _bad("The signature names a header twice.")
+        raise _bad_signature("The signature names a header twice.")
     # Presigned URLs do not sign the payload hash.
     covered_headers.add(b"x-amz-content-sha256")
     unsigned_headers = [name for name in fields.keys() - covered_headers if name[:6] == b"x-amz-"]
@@ -330,46 +334,46 @@ def _require_signed(signed_headers: Sequence[bytes], fields: Fields) -> None:
 def require_recent(signed_at: float, now: float) -> None:
     """Reject a signature whose timestamp exceeds the allowed clock skew."""
     age_s = now - signed_at
-    if abs(age_s) > CLOCK_S:
+    if abs(age_s) > CLOCK_SKEW_S_MAX:
         raise AccessDenied(
             "clock_differs",
             f"The signature was made {abs(age_s):.0f} s {'ago' if age_s > 0 else 'in the future'}. "
-            f"At most {CLOCK_S} s are allowed. Set the clock of the client.",
+            f"At most {CLOCK_SKEW_S_MAX} s are allowed. Set the clock of the client.",
         )
 
 
-def signed_in_query(query: bytes) -> dict[bytes, bytes]:
+def read_query_headers(query: bytes) -> dict[bytes, bytes]:
     """Return the headers that an SDK moved into a presigned URL's query, by lowercase name.
 
     Checksums are excluded, because SDKs compute them over an empty body.
     """
     if b"Signature=" not in query:
         return {}
-    return {name.lower(): value for name, value in parse_query(query) if _is_moved(name)}
+    return {name.lower(): value for name, value in parse_query(query) if _is_query_header(name)}
 
 
-@lru_cache(maxsize=REPEATED_MAX)
-def _is_moved(name: bytes) -> bool:
-    return _MOVED.fullmatch(name.lower()) is not None
+@lru_cache(maxsize=CACHED_PARAMETERS_MAX)
+def _is_query_header(name: bytes) -> bool:
+    return _QUERY_HEADER.fullmatch(name.lower()) is not None
 
 
 def _require_day(time: bytes, scope: bytes) -> None:
     """Reject a signature whose date differs from the date in its credential scope."""
     if scope[:9] != time[:8] + b"/":
-        raise _bad("The date of the signature does not match its credential scope.")
+        raise _bad_signature("The date of the signature does not match its credential scope.")
 
 
 @lru_cache(maxsize=1000)  # All requests of one second have the same time.
-def _seconds(time: bytes) -> float:
+def _parse_amz_date(time: bytes) -> float:
     """Return the time of a signature in seconds since the epoch."""
     match = _TIME.fullmatch(time)
     if match is None:
-        raise _undated()
+        raise _no_date_error()
     year, month, day, hour, minute, second = map(int, match.groups())
     try:
         return datetime(year, month, day, hour, minute, second, tzinfo=UTC).timestamp()
     except ValueError:
-        raise _undated() from None
+        raise _no_date_error() from None
 
 
 def read_http_date(text: bytes) -> float | None:
@@ -382,31 +386,33 @@ def read_http_date(text: bytes) -> float | None:
     return moment.timestamp() if moment.year >= 1970 else None
 
 
-def _date_header(text: bytes) -> bytes:
+def _convert_http_date(text: bytes) -> bytes:
     """Convert an HTTP date to `X-Amz-Date` format. Return other input unchanged."""
     seconds = read_http_date(text)
-    return text if seconds is None else _time(seconds)
+    return text if seconds is None else _format_amz_date(seconds)
 
 
-def _time(seconds: float) -> bytes:
+def _format_amz_date(seconds: float) -> bytes:
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y%m%dT%H%M%SZ").encode()
 
 
 def _canonical_query(query: bytes) -> bytes:
-    pairs = [(_encode(n), _encode(v)) for n, v in parse_query(query) if n != b"X-Amz-Signature"]
+    pairs = [
+        (_uri_encode(n), _uri_encode(v)) for n, v in parse_query(query) if n != b"X-Amz-Signature"
+    ]
     return b"&".join(map(b"=".join, sorted(pairs)))
 
 
-@lru_cache(maxsize=REPEATED_MAX)
-def _encode(text: bytes) -> bytes:
-    return _RESERVED.sub(_escape, text)
+@lru_cache(maxsize=CACHED_PARAMETERS_MAX)
+def _uri_encode(text: bytes) -> bytes:
+    return _RESERVED.sub(_escape_byte, text)
 
 
-def _escape(match: re.Match[bytes]) -> bytes:
+def _escape_byte(match: re.Match[bytes]) -> bytes:
     return b"%%%02X" % match[0][0]
 
 
-def _encode_once(path: bytes) -> bytes:
+def _canonical_path(path: bytes) -> bytes:
     """Re-encode a path canonically, preserving escaped slashes."""
     return b"%2F".join(
         quote_from_bytes(unquote_to_bytes(part), safe="/-_.~").encode()
@@ -414,9 +420,9 @@ def _encode_once(path: bytes) -> bytes:
     )
 
 
-def _undated() -> AccessDenied:
+def _no_date_error() -> AccessDenied:
     return AccessDenied("no_date", "The signature has no valid time. Send it as X-Amz-Date.")
 
 
-def _bad(detail: str) -> AccessDenied:
+def _bad_signature(detail: str) -> AccessDenied:
     return AccessDenied("bad_signature", detail)

@@ -16,7 +16,7 @@ import attrs
 from dynamo.features.access.rules.condition_keys import SESSION_ARN, depends_on_object
 from dynamo.features.access.rules.patterns import (
     Values,
-    fill,
+    fill_variables,
     has_variables,
     list_variables,
     matches_filled,
@@ -73,13 +73,13 @@ class PolicyRequest:
 
 
 @attrs.frozen
-class Choice:
+class StatementElement:
     """A statement's list of principals, actions or resources, negated for `NotAction` etc."""
 
     items: tuple[str, ...]
     is_negated: bool = False
 
-    def has(self, is_match: bool) -> bool:
+    def selects(self, is_match: bool) -> bool:
         """Apply the element's negation, if any, to the result of matching its items."""
         return is_match != self.is_negated
 
@@ -88,13 +88,13 @@ class Choice:
 class Statement:
     effect: Literal["allow", "deny"]
 
-    principals: Choice
+    principals: StatementElement
     """Ids of access keys, or `EVERYBODY`."""
 
-    actions: Choice
+    actions: StatementElement
     """Lowercase action patterns, without the `s3:` prefix."""
 
-    resources: Choice
+    resources: StatementElement
     """Patterns of resources, without the prefix `arn:aws:s3:::`."""
 
     conditions: tuple[Condition, ...]
@@ -133,8 +133,8 @@ class Statement:
     def has_principal(self, key_id: str | None) -> bool:
         principals = self.principals.items
         if key_id is None:
-            return self.principals.has(EVERYBODY in principals and not self.names_all_keys)
-        return self.principals.has(EVERYBODY in principals or key_id in principals)
+            return self.principals.selects(EVERYBODY in principals and not self.names_all_keys)
+        return self.principals.selects(EVERYBODY in principals or key_id in principals)
 
     def has_action(self, action: str) -> bool:
         name = action.lower()
@@ -172,11 +172,11 @@ class Statement:
 
         resources = self.resources
         if not resources.is_negated:
-            resources = Choice(
+            resources = StatementElement(
                 tuple(to_wildcards(pattern, unknown_keys) for pattern in resources.items)
             )
         elif not all(is_decided(list_variables(pattern), True) for pattern in resources.items):
-            resources = Choice(("*",))
+            resources = StatementElement(("*",))
         conditions = tuple(
             condition
             for condition in self.conditions
@@ -184,7 +184,7 @@ class Statement:
         )
         return attrs.evolve(self, resources=resources, conditions=conditions)
 
-    def _holds(self, condition: Condition, request: PolicyRequest) -> bool:
+    def _condition_holds(self, condition: Condition, request: PolicyRequest) -> bool:
         """Test a condition. A session's other names only ever deny more."""
         if condition.holds(request.values):
             return True
@@ -195,10 +195,12 @@ class Statement:
     def _matches(self, request: PolicyRequest) -> bool:
         if request.scope != "one":
             return self._applies_to_unread(request)
-        is_covered = self.resources.has(
-            any(_covers(pattern, request) for pattern in self.resources.items)
+        is_covered = self.resources.selects(
+            any(_covers_resource(pattern, request) for pattern in self.resources.items)
         )
-        return is_covered and all(self._holds(condition, request) for condition in self.conditions)
+        return is_covered and all(
+            self._condition_holds(condition, request) for condition in self.conditions
+        )
 
     def _applies_to_unread(self, request: PolicyRequest) -> bool:
         """Match the statement against objects whose names or attributes are unknown.
@@ -216,13 +218,13 @@ class Statement:
             if is_unknown(list_variables(pattern)):
                 return not must_cover
             if request.scope == "unread":
-                return _covers(pattern, request)
+                return _covers_resource(pattern, request)
             return (_covers_prefix if must_cover else _may_overlap)(pattern, request)
 
-        return self.resources.has(any(map(matches, self.resources.items))) and all(
+        return self.resources.selects(any(map(matches, self.resources.items))) and all(
             not needs_every_object
             if is_unknown(condition.list_keys())
-            else self._holds(condition, request)
+            else self._condition_holds(condition, request)
             for condition in self.conditions
         )
 
@@ -240,7 +242,7 @@ class Statement:
         """Yield the resources and condition values, which may contain policy variables."""
         yield from self.resources.items
         for condition in self.conditions:
-            yield from condition.wanted
+            yield from condition.policy_values
 
     @property
     def is_public(self) -> bool:
@@ -283,7 +285,7 @@ class Policy:
                 first_allow = first_allow or statement
         return first_allow
 
-    def naming(self, key_id: str | None) -> Policy:
+    def filter_by_principal(self, key_id: str | None) -> Policy:
         """Return the statements that name this access key as a principal."""
         return Policy(
             tuple(
@@ -301,9 +303,9 @@ class Policy:
         return frozenset(filterfalse(SESSION_ARN.fullmatch, principals)) - {EVERYBODY, NOBODY}
 
 
-def _covers(pattern: str, request: PolicyRequest) -> bool:
+def _covers_resource(pattern: str, request: PolicyRequest) -> bool:
     """Return True if a resource pattern matches the requested resource."""
-    if request.alias and request.alias == fill(pattern, request.values):
+    if request.alias and request.alias == fill_variables(pattern, request.values):
         return True
     if has_variables(pattern):
         return matches_filled(pattern, request.resource, request.values)
@@ -311,16 +313,16 @@ def _covers(pattern: str, request: PolicyRequest) -> bool:
 
 
 def _covers_prefix(pattern: str, request: PolicyRequest) -> bool:
-    return pattern.endswith("*") and _covers(pattern, request)
+    return pattern.endswith("*") and _covers_resource(pattern, request)
 
 
 def _may_overlap(pattern: str, request: PolicyRequest) -> bool:
     """Return False only if the pattern cannot match any resource under the requested prefix."""
-    resolved_pattern = fill(pattern, request.values)
+    resolved_pattern = fill_variables(pattern, request.values)
     prefix = request.resource
     if resolved_pattern is None:
         # Other variables may have a value in the actual request, but a missing claim has none.
         other_variables = set(filterfalse(is_claim_key, list_variables(pattern)))
-        return fill(to_wildcards(pattern, other_variables), request.values) is not None
+        return fill_variables(to_wildcards(pattern, other_variables), request.values) is not None
     head = re.split("[*?]", resolved_pattern, maxsplit=1)[0]
     return head.startswith(prefix) or (head != resolved_pattern and prefix.startswith(head))

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import click
 
-from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
-from dynamo.features.backup.engine.progress import say
+from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
+from dynamo.features.backup.engine.progress import print_message
 from dynamo.features.backup.engine.prune import describe_missing
 from dynamo.features.backup.engine.repository import (
     BackupRepository,
@@ -28,30 +28,32 @@ with_folder = click.argument(
 )
 
 
-def ask_passphrase(is_new: bool) -> str:
+def read_passphrase(is_new: bool) -> str:
     """Read the passphrase, and warn if it is weak.
 
     Only the prompt for a new backup rejects a weak one. A scheduled job must still get its backup.
     """
-    passphrase = os.environ.get(PASSPHRASE_VARIABLE, "").rstrip("\r\n") or _prompt(is_new)
+    passphrase = os.environ.get(PASSPHRASE_VARIABLE, "").rstrip("\r\n") or _prompt_passphrase(
+        is_new
+    )
     if _is_weak(passphrase):
-        say(
+        print_message(
             f"Warning: This passphrase is weak. {_PASSPHRASE_ADVICE} To change it, start a backup "
             "in a new directory."
         )
     return passphrase
 
 
-def _prompt(is_new: bool) -> str:
+def _prompt_passphrase(is_new: bool) -> str:
     if not sys.stdin.isatty():
-        raise Failure(f"A backup needs a passphrase. Set {PASSPHRASE_VARIABLE}.", WRONG_USE)
+        raise Failure(f"A backup needs a passphrase. Set {PASSPHRASE_VARIABLE}.", EXIT_USAGE)
     prompt = "Passphrase for the new backup" if is_new else "Passphrase"
     passphrase = str(click.prompt(prompt, hide_input=True, confirmation_prompt=is_new, err=True))
     if is_new and _is_weak(passphrase):
         raise Failure(
             "This passphrase is too weak. It protects all files and access keys, and cannot be "
             f"changed. {_PASSPHRASE_ADVICE}",
-            WRONG_USE,
+            EXIT_USAGE,
         )
     return passphrase
 
@@ -65,11 +67,11 @@ def require_snapshots(repo: BackupRepository) -> list[int]:
     snapshot_times = repo.list_snapshots()
     if missing_times := repo.list_missing():
         if not snapshot_times:
-            raise Failure(f"{describe_missing(repo, missing_times)} None is left.", NOT_THERE)
-        say(f"Warning: {describe_missing(repo, missing_times)}")
+            raise Failure(f"{describe_missing(repo, missing_times)} None is left.", EXIT_NOT_FOUND)
+        print_message(f"Warning: {describe_missing(repo, missing_times)}")
     if snapshot_times:
         return snapshot_times
     raise Failure(
         f"{repo.path} has no snapshot, because no `dynamo backup make` has finished.",
-        NOT_THERE,
+        EXIT_NOT_FOUND,
     )

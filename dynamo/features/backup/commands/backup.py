@@ -12,13 +12,22 @@ from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import Failure
 from dynamo.client.option_types import RETENTION
 from dynamo.client.session import Session, confirm, with_yes
-from dynamo.client.terminal import Bar, print_table
-from dynamo.features.backup.commands.arguments import ask_passphrase, require_snapshots, with_folder
+from dynamo.client.terminal import ProgressBar, print_table
+from dynamo.features.backup.commands.arguments import (
+    read_passphrase,
+    require_snapshots,
+    with_folder,
+)
 from dynamo.features.backup.commands.make import make
 from dynamo.features.backup.commands.restore import restore
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import find_faults, verify_blobs
-from dynamo.features.backup.engine.progress import BackupProgress, Warnings, name_time, say
+from dynamo.features.backup.engine.progress import (
+    BackupProgress,
+    Warnings,
+    format_snapshot_time,
+    print_message,
+)
 from dynamo.features.backup.engine.prune import (
     PrunePlan,
     Pruner,
@@ -33,7 +42,7 @@ from dynamo.features.backup.engine.repository import (
     open_to_read,
 )
 from dynamo.features.backup.rules.snapshots import KEEP_MS, snapshot_file_name
-from dynamo.text.phrases import format_count, format_size, names, number, size
+from dynamo.text.phrases import format_count, format_size, render_names, render_number, render_size
 from dynamo.text.timestamps import timestamp
 
 _with_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
@@ -54,18 +63,20 @@ def command() -> None:
 @click.pass_obj
 def ls(session: Session, path: Path, as_json: bool) -> None:
     """List the snapshots in a backup, oldest first."""
-    with open_to_read(path, ask_passphrase) as repo:
-        summaries = {time_ms: _describe(repo, time_ms) for time_ms in require_snapshots(repo)}
+    with open_to_read(path, read_passphrase) as repo:
+        summaries = {
+            time_ms: _describe_snapshot(repo, time_ms) for time_ms in require_snapshots(repo)
+        }
     if as_json:
         click.echo(json.dumps({"snapshots": list(summaries.values())}))
         return
     rows = [
         (
-            name_time(time_ms, session.timing.wall()),
+            format_snapshot_time(time_ms, session.timing.wall()),
             summary["cluster"] or "",
-            number(summary["buckets"]),
-            number(summary["files"]),
-            "" if summary["damaged"] else size(summary["bytes"]),
+            render_number(summary["buckets"]),
+            render_number(summary["files"]),
+            "" if summary["damaged"] else render_size(summary["bytes"]),
             "damaged" if summary["damaged"] else "" if summary["complete"] else "not complete",
         )
         for time_ms, summary in summaries.items()
@@ -73,14 +84,14 @@ def ls(session: Session, path: Path, as_json: bool) -> None:
     print_table(("TIME", "CLUSTER", "BUCKETS", "FILES", "SIZE", ""), rows, "BUCKETS FILES SIZE")
 
 
-def _describe(repo: BackupRepository, time_ms: int) -> dict[str, Any]:
+def _describe_snapshot(repo: BackupRepository, time_ms: int) -> dict[str, Any]:
     try:
         snapshot = repo.read_snapshot(time_ms)
         is_complete = pages.is_complete(repo, snapshot)
     except BackupFileDamaged:
         null_fields = dict.fromkeys(("cluster", "buckets", "files", "bytes", "keep_s"))
         return {"time": timestamp(time_ms), "complete": False, "damaged": True, **null_fields}
-    totals = pages.add_up(repo, snapshot.buckets)
+    totals = pages.sum_totals(repo, snapshot.buckets)
     return {
         "time": timestamp(time_ms),
         "complete": is_complete,
@@ -106,7 +117,10 @@ def check(session: Session, path: Path, as_json: bool) -> None:
     warnings = Warnings()
     damaged_times = set[int]()
     incomplete_times = set[int]()
-    with open_to_read(path, ask_passphrase) as repo, Bar(session.timing, in_bytes=True) as bar:
+    with (
+        open_to_read(path, read_passphrase) as repo,
+        ProgressBar(session.timing, in_bytes=True) as bar,
+    ):
         times = require_snapshots(repo)
         progress = BackupProgress(bar)
         verify_blobs(repo, progress)
@@ -114,7 +128,9 @@ def check(session: Session, path: Path, as_json: bool) -> None:
             (damaged_times if is_damage else incomplete_times).add(time_ms)
             if is_damage or time_ms == times[-1]:
                 category = "newest" if time_ms == times[-1] else "older"
-                progress.count(category, line=f"Snapshot of {name_time(time_ms, now)}: {message}")
+                progress.count(
+                    category, line=f"Snapshot of {format_snapshot_time(time_ms, now)}: {message}"
+                )
         damaged_files = [
             *repo.damaged_headers(),
             *(f"{STATES}/{snapshot_file_name(time_ms)}" for time_ms in sorted(damaged_times)),
@@ -125,9 +141,9 @@ def check(session: Session, path: Path, as_json: bool) -> None:
         if repo.read_unfinished() is not None:
             warnings.add("The latest `dynamo backup make` has failed, or is still running.")
     if older_names := [
-        name_time(time_ms, now) for time_ms in sorted(incomplete_times - {times[-1]})
+        format_snapshot_time(time_ms, now) for time_ms in sorted(incomplete_times - {times[-1]})
     ]:
-        warnings.add(f"These older snapshots are not complete: {names(older_names)}.")
+        warnings.add(f"These older snapshots are not complete: {render_names(older_names)}.")
     if progress.counts["corrupt"] and not damaged_times:
         warnings.add("Blobs that no snapshot references are corrupt. Check this disk.")
     if as_json:
@@ -136,12 +152,14 @@ def check(session: Session, path: Path, as_json: bool) -> None:
             "snapshots": len(times),
             "newest": timestamp(times[-1]),
             "damaged": damaged_files + missing_files,
-            "warnings": warnings.texts,
+            "warnings": warnings.messages,
         }
         click.echo(json.dumps(report))
-    damage_note = f" Damaged: {names(damaged_files)}. Do not trust this disk." * bool(damaged_files)
+    damage_note = f" Damaged: {render_names(damaged_files)}. Do not trust this disk." * bool(
+        damaged_files
+    )
     if missing_files:
-        damage_note += f" Missing: {names(missing_files)}. {advise_on_missing(repo)}"
+        damage_note += f" Missing: {render_names(missing_files)}. {advise_on_missing(repo)}"
     if progress.counts["newest"]:
         raise Failure(
             "The newest snapshot cannot be fully restored. If the cluster still has the files, "
@@ -151,9 +169,10 @@ def check(session: Session, path: Path, as_json: bool) -> None:
         raise Failure(
             f"The newest {'remaining ' * bool(missing_files)}snapshot is intact.{damage_note}"
         )
-    say(
+    print_message(
         f"The backup is intact: {format_count(len(times), 'snapshot')} in "
-        f"{format_size(progress.counts['bytes'])}. The newest is from {name_time(times[-1], now)}."
+        f"{format_size(progress.counts['bytes'])}. The newest is from "
+        f"{format_snapshot_time(times[-1], now)}."
     )
 
 
@@ -172,12 +191,12 @@ def prune(session: Session, path: Path, keep: int | None, is_dry_run: bool, yes:
     """
 
     def approve(plan: PrunePlan) -> bool:
-        say(f"{plan.summary} {plan.concern}".strip())
+        print_message(f"{plan.summary} {plan.concern}".strip())
         if not is_dry_run:
             confirm("Prune?", yes)
         return not is_dry_run
 
-    with open_to_prune(path, ask_passphrase) as repo:
+    with open_to_prune(path, read_passphrase) as repo:
         if not is_dry_run and (missing_times := repo.list_missing()):
             confirm(f"{describe_missing(repo, missing_times)} Delete their data permanently?", yes)
             repo.delete_snapshots(missing_times)
@@ -186,9 +205,9 @@ def prune(session: Session, path: Path, keep: int | None, is_dry_run: bool, yes:
         usual_keep_ms = KEEP_MS if newest_snapshot is None else newest_snapshot.keep_ms
         pruner.prune(keep * 1000 if keep else usual_keep_ms, usual_keep_ms, approve)
         if is_dry_run:
-            say("Nothing was deleted, because this is a dry run.")
-        elif not pruner.pruned:
+            print_message("Nothing was deleted, because this is a dry run.")
+        elif not pruner.pruned_count:
             if not repo.list_snapshots():
                 confirm("There is no snapshot yet, so this deletes all saved data. Prune?", yes)
             pruner.collect_garbage()
-            say("No snapshot has expired. A shorter --keep deletes more.")
+            print_message("No snapshot has expired. A shorter --keep deletes more.")

@@ -12,11 +12,11 @@ import attrs
 import click
 from msgspec.structs import replace
 
-from dynamo.client.failure import TRY_LATER, WRONG_USE, Failure
-from dynamo.client.option_types import DURATION, Quantity
+from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_USAGE, Failure
+from dynamo.client.option_types import DURATION, QuantityType
 from dynamo.client.session import Session, with_cluster
-from dynamo.client.terminal import Bar
-from dynamo.features.backup.commands.arguments import ask_passphrase, with_folder
+from dynamo.client.terminal import ProgressBar
+from dynamo.features.backup.commands.arguments import read_passphrase, with_folder
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import require_intact
 from dynamo.features.backup.engine.cluster_client import BackupClient
@@ -25,10 +25,10 @@ from dynamo.features.backup.engine.losses import describe_losses
 from dynamo.features.backup.engine.progress import (
     BackupProgress,
     Warnings,
-    name_amount,
-    name_counts,
-    name_time,
-    say,
+    format_amount,
+    format_counts,
+    format_snapshot_time,
+    print_message,
 )
 from dynamo.features.backup.engine.prune import PrunePlan, Pruner, describe_missing
 from dynamo.features.backup.engine.repository import (
@@ -54,7 +54,7 @@ _NODE_FILES = ("chunks/label", "disks.json", "disk.json")
 class _Retention:
     """The option --keep."""
 
-    ms: int | None = None
+    duration_ms: int | None = None
     """None if the option is absent or ambiguous."""
 
     ambiguity: str = ""
@@ -73,7 +73,7 @@ def _read_retention(text: str) -> _Retention:
 @with_folder
 @click.option(
     "--keep",
-    type=Quantity("time", _read_retention),
+    type=QuantityType("time", _read_retention),
     help="Retention: prune a snapshot this long after the next one was made, such as 180d. "
     "Later runs remember it.  [default: 30d]",
 )
@@ -98,51 +98,57 @@ def make(
     """
     with closing(BackupClient(session)) as client:
         catalog = client.read_catalog()
-        with open_to_write(path, ask_passphrase) as repo:
+        with open_to_write(path, read_passphrase) as repo:
             # Use the earlier clock, so that one fast clock cannot expire snapshots.
             pruner = Pruner(repo, min(catalog.now_ms, int(session.timing.wall() * 1000)))
-            job = _Job(
+            job = _BackupJob(
                 client, repo, catalog, pruner, keep or _Retention(), compare, new_cluster, yes
             )
             snapshot = job.run()
-            totals = pages.add_up(repo, snapshot.buckets)
+            totals = pages.sum_totals(repo, snapshot.buckets)
     if session.as_json:
         report = {
             "time": timestamp(snapshot.time_ms),
-            "complete": not job.unread,
-            "added": repo.added,
+            "complete": not job.unreadable_summary,
+            "added": repo.added_bytes,
             "files": totals.versions,
             "bytes": totals.size,
-            "pruned": pruner.pruned,
-            "freed": pruner.freed,
-            "warnings": job.warnings.texts,
+            "pruned": pruner.pruned_count,
+            "freed": pruner.freed_bytes,
+            "warnings": job.warnings.messages,
         }
         click.echo(json.dumps(report))
-    if job.unread:
+    if job.unreadable_summary:
         raise Failure(
-            f"The backup is not complete: {job.unread} could not be read. Their earlier copies and "
-            "everything else are saved, and no snapshot was pruned. Check `dynamo status`, and run "
-            "the command again."
+            f"The backup is not complete: {job.unreadable_summary} could not be read. Their "
+            "earlier copies and everything else are saved, and no snapshot was pruned. Check "
+            "`dynamo status`, and run the command again."
         )
     retention_phrase = f"for {format_time(snapshot.keep_ms / 1000)}"
-    if job.blocker:
+    if job.prune_failure:
         retention_phrase = "until the warning above is resolved"
-    say(
+    print_message(
         f"Saved {format_count(len(snapshot.buckets), 'bucket')}: "
-        f"{name_amount(totals.versions, totals.size)}. New in {path}: {format_size(repo.added)}. "
-        f"Earlier snapshots are kept {retention_phrase}."
+        f"{format_amount(totals.versions, totals.size)}. New in {path}: "
+        f"{format_size(repo.added_bytes)}. Earlier snapshots are kept {retention_phrase}."
     )
     # A damaged backup fails the job. Pruning that only awaits a decision or a reader does not.
-    if keep and job.blocker and job.blocker.exit_code not in (WRONG_USE, TRY_LATER):
-        raise Failure("The snapshot is saved, but --keep was not applied.", job.blocker.exit_code)
+    if (
+        keep
+        and job.prune_failure
+        and job.prune_failure.exit_code not in (EXIT_USAGE, EXIT_TEMPFAIL)
+    ):
+        raise Failure(
+            "The snapshot is saved, but --keep was not applied.", job.prune_failure.exit_code
+        )
 
 
 @attrs.define(eq=False)
-class _Job:
+class _BackupJob:
     """One run of `dynamo backup make`."""
 
-    link: BackupClient
-    folder: BackupRepository
+    client: BackupClient
+    repo: BackupRepository
     catalog: Catalog
     pruner: Pruner
     retention: _Retention
@@ -150,10 +156,10 @@ class _Job:
     is_new_cluster: bool
     is_confirmed: bool
 
-    unread: str = ""
+    unreadable_summary: str = ""
     """The formatted count of files and buckets that could not be read."""
 
-    blocker: Failure | None = None
+    prune_failure: Failure | None = None
     """The error that prevented pruning and requires operator action, if any."""
 
     @property
@@ -161,38 +167,40 @@ class _Job:
         return self.pruner.warnings
 
     def run(self) -> BackupState:
-        repo = self.folder
+        repo = self.repo
         previous_snapshot = repo.read_newest()
         has_garbage = repo.is_dirty()
         self._check_setup()
         try:
-            snapshot = self._save()
+            snapshot = self._save_snapshot()
         except Failure as failure:
             if failure.code != DISK_FULL or not has_garbage or not self._collect_garbage():
                 raise
-            repo.added = 0
+            repo.added_bytes = 0
             has_garbage = False
-            snapshot = self._save()
+            snapshot = self._save_snapshot()
         require_intact(repo, snapshot.time_ms)
         if previous_snapshot is not None:
             self._warn_of_losses(previous_snapshot, snapshot)
-        if self.unread:
+        if self.unreadable_summary:
             return snapshot
         if not has_garbage:
             repo.mark_clean()
         snapshot = self._prune(snapshot)
-        self._report()
+        self._report_backup()
         if repo.is_dirty():
             self._collect_garbage()
         return snapshot
 
     def _check_setup(self) -> None:
-        path = self.folder.path.resolve()
-        snapshot_times = self.folder.list_snapshots()
-        if missing_times := self.folder.list_missing(snapshot_times):
-            self.warnings.add(describe_missing(self.folder, missing_times))
+        path = self.repo.path.resolve()
+        snapshot_times = self.repo.list_snapshots()
+        if missing_times := self.repo.list_missing(snapshot_times):
+            self.warnings.add(describe_missing(self.repo, missing_times))
         elif not snapshot_times:
-            say(f"This is the first backup in {self.folder.path}. Store its passphrase elsewhere.")
+            print_message(
+                f"This is the first backup in {self.repo.path}. Store its passphrase elsewhere."
+            )
         for parent in path.parents:
             if any(exists(parent / name, if_unknown=False) for name in _NODE_FILES):
                 self.warnings.add(
@@ -209,24 +217,24 @@ class _Job:
                 "`dynamo backup prune`."
             )
 
-    def _save(self) -> BackupState:
-        with Bar(self.link.timing, in_bytes=True) as bar:
+    def _save_snapshot(self) -> BackupState:
+        with ProgressBar(self.client.timing, in_bytes=True) as bar:
             progress = BackupProgress(bar)
-            run = BackupRun(self.link, self.folder, progress, self.catalog, self.compares_all)
+            run = BackupRun(self.client, self.repo, progress, self.catalog, self.compares_all)
             snapshot = run.run(
-                self.pruner.now_ms, self.retention.ms, is_new_cluster=self.is_new_cluster
+                self.pruner.now_ms, self.retention.duration_ms, is_new_cluster=self.is_new_cluster
             )
-        self.unread = name_counts(progress.counts, gaps="file", buckets="bucket")
+        self.unreadable_summary = format_counts(progress.counts, gaps="file", buckets="bucket")
         return snapshot
 
     def _warn_of_losses(self, previous: BackupState, snapshot: BackupState) -> None:
-        now = self.link.timing.wall()
-        keep_ms = self.retention.ms or snapshot.keep_ms
-        for loss in describe_losses(self.folder, previous, snapshot):
+        now = self.client.timing.wall()
+        keep_ms = self.retention.duration_ms or snapshot.keep_ms
+        for loss in describe_losses(self.repo, previous, snapshot):
             self.warnings.add(
                 f"Deleted since the last backup: {loss}. The snapshot of "
-                f"{name_time(previous.time_ms, now)} has the data, and is kept until "
-                f"{name_time(snapshot.time_ms + keep_ms, now)}."
+                f"{format_snapshot_time(previous.time_ms, now)} has the data, and is kept until "
+                f"{format_snapshot_time(snapshot.time_ms + keep_ms, now)}."
             )
 
     def _collect_garbage(self) -> bool:
@@ -235,27 +243,29 @@ class _Job:
             self.pruner.collect_garbage()
         except Failure as failure:
             self.warnings.add(failure.message)
-        return self.pruner.freed > 0
+        return self.pruner.freed_bytes > 0
 
     def _prune(self, snapshot: BackupState) -> BackupState:
         """Prune, and only then store a shorter retention in the snapshot."""
-        updated_snapshot = replace(snapshot, keep_ms=self.retention.ms or snapshot.keep_ms)
+        updated_snapshot = replace(snapshot, keep_ms=self.retention.duration_ms or snapshot.keep_ms)
         is_shorter = updated_snapshot.keep_ms < snapshot.keep_ms
         try:
             if self.retention.ambiguity:
-                raise Failure(f"Nothing was pruned, because {self.retention.ambiguity}.", WRONG_USE)
+                raise Failure(
+                    f"Nothing was pruned, because {self.retention.ambiguity}.", EXIT_USAGE
+                )
             if is_shorter or self.pruner.is_due(updated_snapshot.keep_ms):
-                self.pruner.prune(updated_snapshot.keep_ms, snapshot.keep_ms, self._approve)
+                self.pruner.prune(updated_snapshot.keep_ms, snapshot.keep_ms, self._approve_prune)
             if is_shorter:
-                self.folder.write_snapshot(updated_snapshot, is_finished=True)
+                self.repo.write_snapshot(updated_snapshot, is_finished=True)
         except Failure as failure:
             self.warnings.add(failure.message)
-            if is_shorter or failure.exit_code != TRY_LATER:
-                self.blocker = failure
+            if is_shorter or failure.exit_code != EXIT_TEMPFAIL:
+                self.prune_failure = failure
             return snapshot
         return updated_snapshot
 
-    def _approve(self, plan: PrunePlan) -> bool:
+    def _approve_prune(self, plan: PrunePlan) -> bool:
         if not plan.concern:
             return True
         self.warnings.add(f"{plan.summary} {plan.concern}")
@@ -264,13 +274,15 @@ class _Job:
             return True
         raise Failure(
             "Nothing was pruned, because that needs confirmation. Review the snapshots with "
-            f"`dynamo backup ls {shlex.quote(str(self.folder.path))}`. Then repeat this command "
+            f"`dynamo backup ls {shlex.quote(str(self.repo.path))}`. Then repeat this command "
             "once with --yes to delete them, or with a longer --keep to retain them.",
-            WRONG_USE,
+            EXIT_USAGE,
         )
 
-    def _report(self) -> None:
+    def _report_backup(self) -> None:
         try:
-            self.link.record_backup(LastBackup(self.pruner.now_ms, self.blocker is not None))
+            self.client.record_backup(
+                LastBackup(self.pruner.now_ms, self.prune_failure is not None)
+            )
         except Failure as failure:
             self.warnings.add(f"`dynamo status` will not show this backup. {failure.message}")

@@ -11,15 +11,19 @@ from typing import Any
 
 import click
 
-from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
-from dynamo.client.paths import read_path
+from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
+from dynamo.client.paths import parse_path
 from dynamo.client.session import Session, confirm, confirm_or_warn, with_cluster, with_yes
-from dynamo.features.backup.commands.arguments import ask_passphrase, require_snapshots, with_folder
+from dynamo.features.backup.commands.arguments import (
+    read_passphrase,
+    require_snapshots,
+    with_folder,
+)
 from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.progress import (
-    name_counts,
-    name_time,
-    say,
+    format_counts,
+    format_snapshot_time,
+    print_message,
 )
 from dynamo.features.backup.engine.repository import (
     BackupFileDamaged,
@@ -28,15 +32,15 @@ from dynamo.features.backup.engine.repository import (
 )
 from dynamo.features.backup.engine.restore import RestoreOptions, RestoreRun
 from dynamo.features.backup.engine.restore_access import warn
-from dynamo.features.backup.engine.revocations import read_whole_catalog
-from dynamo.features.backup.engine.snapshots import Snapshots
+from dynamo.features.backup.engine.revocations import read_full_catalog
+from dynamo.features.backup.engine.snapshots import SnapshotBrowser
 from dynamo.features.backup.rules.snapshots import BackupState
 from dynamo.features.backup.status_line import CLOCK_SKEW_S
-from dynamo.text.phrases import format_count, names
+from dynamo.text.phrases import format_count, render_names
 from dynamo.text.quantities import refuse_ambiguous_minutes
 from dynamo.text.timestamps import read_moment
 
-_RESULTS = (
+_JSON_COUNTERS = (
     *("restored", "overwritten", "same", "differs", "locked", "failed", "damaged", "gaps"),
     *("buckets", "keys", "hidden", "expired", "permissions"),
 )
@@ -75,23 +79,23 @@ def restore(
     is kept, unless you add --overwrite. Permissions are those of the snapshot, less what was
     revoked since. The command can be repeated safely, and needs the admin token.
     """
-    bucket, prefix = ("", "") if only is None else read_path(only)
+    bucket, prefix = ("", "") if only is None else parse_path(only)
     options = RestoreOptions(bucket=bucket, prefix=prefix, **flags)
     if options.new_name and not bucket:
-        raise Failure("--as requires a bucket name after DIR.", WRONG_USE)
-    with open_to_read(path, ask_passphrase) as repo, closing(BackupClient(session)) as client:
+        raise Failure("--as requires a bucket name after DIR.", EXIT_USAGE)
+    with open_to_read(path, read_passphrase) as repo, closing(BackupClient(session)) as client:
         now = session.timing.wall()
-        snapshots = Snapshots(repo, _choose_snapshot(repo, as_of, options, now), now)
-        run = RestoreRun(client, snapshots, read_whole_catalog(client), options)
+        snapshots = SnapshotBrowser(repo, _choose_snapshot(repo, as_of, options, now), now)
+        run = RestoreRun(client, snapshots, read_full_catalog(client), options)
         empty_buckets = run.list_empty_conflicts()
         _confirm_risks(run, empty_buckets, yes or options.is_dry_run)
         counts = run.run(empty_buckets)
         if session.as_json:
-            click.echo(json.dumps({category: counts[category] for category in _RESULTS}))
+            click.echo(json.dumps({category: counts[category] for category in _JSON_COUNTERS}))
         problem = _suggest_snapshots(snapshots, options, has_restored=bool(counts["restored"]))
-    _sum_up(counts, options)
+    _print_summary(counts, options)
     if problem:
-        raise Failure(problem, NOT_THERE)
+        raise Failure(problem, EXIT_NOT_FOUND)
 
 
 def _confirm_risks(run: RestoreRun, empty_buckets: list[str], yes: bool) -> None:
@@ -105,15 +109,16 @@ def _confirm_risks(run: RestoreRun, empty_buckets: list[str], yes: bool) -> None
 
     snapshots = run.snapshots
     access = run.access
-    if snapshots.unreadable:
+    if snapshots.damaged_times:
         warn(
-            "Revocations that only a damaged snapshot records are not applied. Check `dynamo key "
-            f"ls` afterwards. Damaged: {names(list(map(snapshots.name, snapshots.unreadable)))}."
+            "Revocations that only a damaged snapshot records are not applied. Check `dynamo "
+            "key ls` afterwards. Damaged: "
+            f"{render_names(list(map(snapshots.format_time, snapshots.damaged_times)))}."
         )
     if (newer_ms := access.find_newer_copy()) is not None:
         confirm_risk(
             "This backup is outdated: an earlier restore used a copy with a snapshot from "
-            f"{snapshots.name(newer_ms)}. Keys and buckets created by this restore may get "
+            f"{snapshots.format_time(newer_ms)}. Keys and buckets created by this restore may get "
             "revoked secrets and permissions. Use the newer copy if possible."
         )
     if access.is_exposing:
@@ -125,17 +130,19 @@ def _confirm_risks(run: RestoreRun, empty_buckets: list[str], yes: bool) -> None
     if run.list_new_buckets() and (other_keys := access.list_other_keys()):
         warn(
             "These keys are not from the snapshot, but their policies or cluster-wide "
-            f"permissions also apply to the restored buckets: {names(other_keys, len(other_keys))}."
+            "permissions also apply to the restored buckets: "
+            f"{render_names(other_keys, len(other_keys))}."
         )
     if colliding_keys := run.list_id_collisions():
         confirm_risk(
             f"The cluster has other keys with the ids of saved ones: "
-            f"{names(colliding_keys, len(colliding_keys))}. "
+            f"{render_names(colliding_keys, len(colliding_keys))}. "
             "They get the access that ownership, bucket policies and ACLs give to these ids."
         )
     if empty_buckets:
         confirm_risk(
-            f"These empty buckets and their permissions will be replaced: {names(empty_buckets)}."
+            "These empty buckets and their permissions will be replaced: "
+            f"{render_names(empty_buckets)}."
         )
     is_overwriting = run.options.overwrites and not run.options.is_dry_run
     if is_overwriting and (file_count := run.count_overwritten()):
@@ -144,7 +151,9 @@ def _confirm_risks(run: RestoreRun, empty_buckets: list[str], yes: bool) -> None
         )
 
 
-def _suggest_snapshots(snapshots: Snapshots, options: RestoreOptions, *, has_restored: bool) -> str:
+def _suggest_snapshots(
+    snapshots: SnapshotBrowser, options: RestoreOptions, *, has_restored: bool
+) -> str:
     """Suggest other snapshots with files that the selected one lacks, in case it postdates a loss.
 
     Return an error message if the selected snapshot has none of the requested files, else "".
@@ -152,7 +161,7 @@ def _suggest_snapshots(snapshots: Snapshots, options: RestoreOptions, *, has_res
     prefix = options.prefix
     has_files = False
     is_elsewhere = False
-    saved_buckets = {state.bucket.name: state for state in snapshots.chosen.buckets}
+    saved_buckets = {state.bucket.name: state for state in snapshots.selected.buckets}
     bucket_names = sorted({*saved_buckets, *snapshots.list_earlier_buckets()})
     for name in [options.bucket] if options.bucket else bucket_names:
         if name in saved_buckets and snapshots.has_files(saved_buckets[name].indexes, prefix):
@@ -169,7 +178,10 @@ def _suggest_snapshots(snapshots: Snapshots, options: RestoreOptions, *, has_res
             snapshot_ms = snapshots.find_files(name, prefix)
         if snapshot_ms is not None:
             is_elsewhere = True
-            warn(f"{message} To restore that one, use --as-of '{snapshots.name(snapshot_ms)}'.")
+            warn(
+                f"{message} To restore that one, use --as-of "
+                f"'{snapshots.format_time(snapshot_ms)}'."
+            )
     if has_files:
         return ""
     if is_elsewhere:
@@ -179,13 +191,15 @@ def _suggest_snapshots(snapshots: Snapshots, options: RestoreOptions, *, has_res
     return ""
 
 
-def _sum_up(counts: Counter[str], options: RestoreOptions) -> None:
+def _print_summary(counts: Counter[str], options: RestoreOptions) -> None:
     """Print the summary. Raise `Failure` unless clients can read all saved files."""
     counts["restored"] += counts["overwritten"]
     nouns = {"restored": "file", "keys": "access key", "issuers": "issuer", "rules": "trust rule"}
-    summary = name_counts(counts, **nouns) or "no file"
-    present_note = f" Already present: {name_counts(counts, same='file')}." * bool(counts["same"])
-    say(f"{'Would restore' if options.is_dry_run else 'Restored'} {summary}.{present_note}")
+    summary = format_counts(counts, **nouns) or "no file"
+    present_note = f" Already present: {format_counts(counts, same='file')}." * bool(counts["same"])
+    print_message(
+        f"{'Would restore' if options.is_dry_run else 'Restored'} {summary}.{present_note}"
+    )
     if not options.bucket:
         del counts["expired"]  # The saved cluster would have deleted these files by now too.
     problems = [
@@ -201,7 +215,7 @@ def _sum_up(counts: Counter[str], options: RestoreOptions) -> None:
             ("damaged", "file", "could not be read from this snapshot."),
             ("gaps", "gap", "in the backup: the cluster could not be read when it was made."),
         )
-        if (amount := name_counts(counts, **{category: noun}))
+        if (amount := format_counts(counts, **{category: noun}))
     ]
     if problems:
         raise Failure(" ".join(["The restore is incomplete.", *problems]))
@@ -216,7 +230,9 @@ def _find_misdated(
     """
     future_ms = (now + CLOCK_SKEW_S) * 1000
     if last_ms <= future_ms < times[-1]:
-        say("Warning: Some snapshots are dated in the future. `dynamo backup ls` lists them.")
+        print_message(
+            "Warning: Some snapshots are dated in the future. `dynamo backup ls` lists them."
+        )
         for time_ms in (snapshot_ms for snapshot_ms in times if snapshot_ms > future_ms):
             with suppress(BackupFileDamaged):
                 if repo.read_snapshot(time_ms).catalog.now_ms <= last_ms:
@@ -233,16 +249,19 @@ def _choose_snapshot(
         try:
             last_ms = read_moment(as_of, now, is_local=True)[1]
         except (ValueError, OverflowError) as error:
-            raise Failure(f"--as-of {as_of[:60]!r} {error}.", WRONG_USE) from None
+            raise Failure(f"--as-of {as_of[:60]!r} {error}.", EXIT_USAGE) from None
         try:
             refuse_ambiguous_minutes(as_of)
         except ValueError as error:
             warn(f"--as-of {as_of!r} is read as minutes, but {error}.")
         last_ms = max([last_ms, *_find_misdated(repo, times, last_ms, now)])
         if last_ms < times[0]:
-            raise Failure(f"The oldest snapshot is from {name_time(times[0], now)}.", NOT_THERE)
+            raise Failure(
+                f"The oldest snapshot is from {format_snapshot_time(times[0], now)}.",
+                EXIT_NOT_FOUND,
+            )
         times = [time_ms for time_ms in times if time_ms <= last_ms]
-    newest_name = name_time(times[-1], now)
+    newest_name = format_snapshot_time(times[-1], now)
     reason = ""
     for time_ms in reversed(times):
         try:
@@ -253,13 +272,16 @@ def _choose_snapshot(
         if bucket and all(state.bucket.name != bucket for state in snapshot.buckets):
             reason = reason or f"The snapshot of {newest_name} has no bucket named {bucket!r}."
         elif reason:
-            advice = f"To restore the last suitable one, add --as-of '{name_time(time_ms, now)}'."
-            raise Failure(f"{reason} {advice}", NOT_THERE)
+            advice = (
+                "To restore the last suitable one, add --as-of "
+                f"'{format_snapshot_time(time_ms, now)}'."
+            )
+            raise Failure(f"{reason} {advice}", EXIT_NOT_FOUND)
         else:
             buckets = format_count(len(snapshot.buckets), "bucket")
-            say(
+            print_message(
                 f"Using the snapshot of {snapshot.catalog.cluster} from {newest_name}, "
                 f"with {buckets}."
             )
             return snapshot
-    raise Failure(f"{reason} No earlier one is suitable.", NOT_THERE)
+    raise Failure(f"{reason} No earlier one is suitable.", EXIT_NOT_FOUND)

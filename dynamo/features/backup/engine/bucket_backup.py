@@ -16,10 +16,10 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.client.failure import Failure
-from dynamo.client.threads import work_on
+from dynamo.client.threads import run_in_threads
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.cluster_client import ATTEMPTS, THREADS, BackupClient
-from dynamo.features.backup.engine.progress import BackupProgress, name_record
+from dynamo.features.backup.engine.progress import BackupProgress, format_record
 from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
 from dynamo.features.backup.rules import snapshots
 from dynamo.features.backup.rules.manifest import (
@@ -35,12 +35,12 @@ from dynamo.kernel.model.formats.versions import NULL
 Records = Mapping[str, SavedRecord]
 
 
-class _Listed(NamedTuple):
+class _PageListing(NamedTuple):
     """The listed records for a new page, starting after the key `after`."""
 
     after: str
     records: list[SavedRecord]
-    earlier: Records
+    previous_records: Records
     """The previous snapshot's records in this range whose blobs are all present."""
 
 
@@ -48,59 +48,61 @@ class _Listed(NamedTuple):
 class BucketSaver:
     """Backs up one bucket incrementally."""
 
-    link: BackupClient
-    folder: BackupRepository
+    client: BackupClient
+    repo: BackupRepository
     progress: BackupProgress
     bucket: SavedBucket
-    earlier: tuple[StoredPiece, ...]
+    previous_indexes: tuple[StoredPiece, ...]
     """The index blobs that list this bucket's files in the previous snapshot."""
 
-    changed: list[str] | None
+    changed_keys: list[str] | None
     """Sorted keys changed since the previous snapshot, or None to compare all files."""
 
     _indexes: list[StoredPiece] = attrs.field(factory=list)
     _pages: list[PageEntry] = attrs.field(factory=list)
     """Finished pages that are not yet in an index."""
 
-    _waiting: dict[int, PageEntry | None] = attrs.field(factory=dict)
+    _early_pages: dict[int, PageEntry | None] = attrs.field(factory=dict)
     """Pages that finished out of order, by page number."""
 
-    _next: int = 0
+    _next_number: int = 0
     _lock: Lock = attrs.field(factory=Lock)
 
     def save(self, after_page: Callable[[], None]) -> None:
         """Save all pages, and call `after_page` after each. Raises `Failure`."""
 
-        def process_page(task: tuple[int, PageEntry | _Listed]) -> None:
+        def process_page(task: tuple[int, PageEntry | _PageListing]) -> None:
             page_number, page = task
             if isinstance(page, PageEntry):
                 self.progress.advance(page.size)
-            self._add(page_number, page if isinstance(page, PageEntry) else self._save_page(page))
+            self._add_page(
+                page_number, page if isinstance(page, PageEntry) else self._save_page(page)
+            )
             after_page()
 
-        work_on(enumerate(self._plan()), lambda: process_page, THREADS)
+        run_in_threads(enumerate(self._plan_pages()), lambda: process_page, THREADS)
 
     def write_indexes(self) -> tuple[StoredPiece, ...]:
         """Write and return the indexes for the contiguous run of finished pages."""
         with self._lock:
-            last_index = [pages.write_index(self.folder, self._pages)] if self._pages else []
+            last_index = [pages.write_index(self.repo, self._pages)] if self._pages else []
             return (*self._indexes, *last_index)
 
-    def _add(self, page_number: int, page: PageEntry | None) -> None:
+    def _add_page(self, page_number: int, page: PageEntry | None) -> None:
         with self._lock:
-            self._waiting[page_number] = page
-            while self._next in self._waiting:
-                self._pages += filter(None, [self._waiting.pop(self._next)])
-                self._next += 1
+            self._early_pages[page_number] = page
+            while self._next_number in self._early_pages:
+                self._pages += filter(None, [self._early_pages.pop(self._next_number)])
+                self._next_number += 1
                 if len(self._pages) >= snapshots.INDEX_PAGES:
-                    self._indexes.append(pages.write_index(self.folder, self._pages))
+                    self._indexes.append(pages.write_index(self.repo, self._pages))
                     self._pages = []
 
-    def _plan(self) -> Iterator[PageEntry | _Listed]:
+    def _plan_pages(self) -> Iterator[PageEntry | _PageListing]:
         """Yield the previous snapshot's unchanged pages, and new listings for other key ranges."""
-        if not self.earlier:
-            yield from self._list("", None, {})
-        previous_pages = chain(pages.list_pages(self.folder, self.earlier), [None])
+        if not self.previous_indexes:
+            yield from self._list_range("", None, {})
+        previous_pages = chain(pages.list_pages(self.repo, self.previous_indexes), [None])
         for bounded_page, next_page in pairwise(previous_pages):
             assert bounded_page is not None
             after, page = bounded_page
@@ -108,38 +110,44 @@ class BucketSaver:
             if self._is_reusable(page, after, until):
                 yield page
             else:
-                yield from self._list(after, until, self._read_earlier(page))
+                yield from self._list_range(after, until, self._read_previous_records(page))
 
     def _is_reusable(self, page: PageEntry, after: str, until: str | None) -> bool:
-        if self.changed is None or page.gaps or has_file_in(self.changed, after, until):
+        if self.changed_keys is None or page.gaps or has_file_in(self.changed_keys, after, until):
             return False
         try:
-            return all(map(self.folder.has, pages.read_references(self.folder, page)))
+            return all(map(self.repo.has_blob, pages.read_references(self.repo, page)))
         except BackupFileDamaged:
             return False
 
-    def _read_earlier(self, page: PageEntry) -> Records:
+    def _read_previous_records(self, page: PageEntry) -> Records:
         try:
-            records = pages.read_page(self.folder, page, "")
+            records = pages.read_page(self.repo, page, "")
         except BackupFileDamaged:
             return {}
-        missing_blobs = {piece for piece in blobs_of(records) if not self.folder.has(piece)}
+        missing_blobs = {piece for piece in blobs_of(records) if not self.repo.has_blob(piece)}
         return {
             r.name: r
             for r in records
             if not missing_blobs or missing_blobs.isdisjoint(blobs_of([r]))
         }
 
-    def _list(self, after: str, until: str | None, previous_records: Records) -> Iterator[_Listed]:
-        for records in cut_pages(self.link.list_records(self.bucket, after, until)):
-            yield _Listed(after, records, previous_records)
+    def _list_range(
+        self, after: str, until: str | None, previous_records: Records
+    ) -> Iterator[_PageListing]:
+        for records in cut_pages(self.client.list_records(self.bucket, after, until)):
+            yield _PageListing(after, records, previous_records)
             after = records[-1].name
 
-    def _save_page(self, listing: _Listed) -> PageEntry | None:
+    def _save_page(self, listing: _PageListing) -> PageEntry | None:
         """Store a page with its contents. Return None if all its files were deleted meanwhile."""
         records = listing.records
         last_key = listing.records[-1].name
-        reusable = [r for record in records if (r := _reuse(record, listing.earlier)) is not None]
+        reusable = [
+            r
+            for record in records
+            if (r := _reuse_content(record, listing.previous_records)) is not None
+        ]
         thin_bundles = snapshots.thin_bundles(reusable)
         saved_records = {
             r.name: r
@@ -148,7 +156,7 @@ class BucketSaver:
         }
         self.progress.advance(sum(record.size for record in saved_records.values()))
         for attempt in range(1, ATTEMPTS + 1):
-            fetched_records = self._read(
+            fetched_records = self._fetch_records(
                 [record for record in records if record.name not in saved_records]
             )
             saved_records |= {record.name: record for record in fetched_records if record.versions}
@@ -158,22 +166,24 @@ class BucketSaver:
             if attempt == ATTEMPTS or not (problems or is_stale):
                 break
             if problems:
-                self.link.pause(attempt)
-            records = list(self.link.list_records(self.bucket, listing.after, last_key))
+                self.client.pause(attempt)
+            records = list(self.client.list_records(self.bucket, listing.after, last_key))
         for record in records:
             if problem := problems.get(record.name):
                 # The last snapshot may have the only copy.
-                previous_record = listing.earlier.get(record.name, replace(record, versions=()))
+                previous_record = listing.previous_records.get(
+                    record.name, replace(record, versions=())
+                )
                 saved_records[record.name] = replace(previous_record, problem=problem)
                 self.progress.count(
-                    "gaps", line=f"{name_record(self.bucket.name, record)}: {problem}"
+                    "gaps", line=f"{format_record(self.bucket.name, record)}: {problem}"
                 )
         page_records = [
             saved_records[record.name] for record in records if record.name in saved_records
         ]
-        return pages.write_page(self.folder, page_records) if page_records else None
+        return pages.write_page(self.repo, page_records) if page_records else None
 
-    def _read(self, records: list[SavedRecord]) -> list[SavedRecord]:
+    def _fetch_records(self, records: list[SavedRecord]) -> list[SavedRecord]:
         """Read these records from the cluster, and save their chunks."""
         saved_records: list[SavedRecord] = []
         for start in range(0, len(records), RECORDS_MAX):
@@ -181,12 +191,12 @@ class BucketSaver:
                 (record.key, record.version_id) for record in records[start : start + RECORDS_MAX]
             ]
             request = RecordsWanted(self.bucket.name, self.bucket.id, names)
-            batch = self.link.ask("records", request, list[SavedRecord])
+            batch = self.client.send("records", request, list[SavedRecord])
             self.progress.advance(sum(v.size for r in batch for v in r.versions if not v.chunks))
-            saved_records += map(self._with_chunks, batch)
+            saved_records += map(self._download_record, batch)
         return saved_records
 
-    def _with_chunks(self, record: SavedRecord) -> SavedRecord:
+    def _download_record(self, record: SavedRecord) -> SavedRecord:
         try:
             for version in record.versions:
                 if version.size not in (len(version.body), sum(c.size for c in version.chunks)):
@@ -207,7 +217,7 @@ class BucketSaver:
         def claim_download(chunk: StoredPiece) -> bool:
             is_repeated = chunk in seen_chunks
             seen_chunks.add(chunk)
-            return not is_repeated and not self.folder.has(chunk)
+            return not is_repeated and not self.repo.has_blob(chunk)
 
         for is_missing, run in groupby(version.chunks, claim_download):
             chunks = list(run)
@@ -231,7 +241,7 @@ class BucketSaver:
 
         def store_chunk(chunk: StoredPiece, data: bytes) -> None:
             nonlocal stored_count, offset
-            if self.folder.put(data) != chunk:
+            if self.repo.put_blob(data) != chunk:
                 raise Failure("The downloaded content failed its checksum.")
             stored_count = stored_count + 1
             offset = offset + chunk.size
@@ -240,12 +250,12 @@ class BucketSaver:
         record_ref = self.bucket.name, self.bucket.id, record.key, record.version_id
         while (previous_offset := offset) < stop:
             request = ContentWanted(*record_ref, version.stamp, version.etag, offset, stop)
-            self.link.read_content(request, chunks[stored_count:], store_chunk)
+            self.client.read_content(request, chunks[stored_count:], store_chunk)
             if offset == previous_offset:
                 raise Failure("The node's response was truncated.")
 
 
-def _reuse(record: SavedRecord, previous_records: Records) -> SavedRecord | None:
+def _reuse_content(record: SavedRecord, previous_records: Records) -> SavedRecord | None:
     """Attach already saved content to a listed record. Return None if any is missing."""
     previous_record = previous_records.get(record.name)
     if previous_record is None or record.problem:

@@ -14,14 +14,14 @@ import attrs
 from blake3 import blake3
 from msgspec.structs import replace
 
-from dynamo.client.failure import NOT_ALLOWED, Failure
-from dynamo.client.threads import work_on
+from dynamo.client.failure import EXIT_DENIED, Failure
+from dynamo.client.threads import run_in_threads
 from dynamo.features.backup.engine import check, pages
 from dynamo.features.backup.engine.cluster_client import ATTEMPTS, THREADS, BackupClient
-from dynamo.features.backup.engine.progress import NAMED_MAX, BackupProgress, name_record
+from dynamo.features.backup.engine.progress import MESSAGES_MAX, BackupProgress, format_record
 from dynamo.features.backup.engine.repository import BackupFileDamaged
 from dynamo.features.backup.engine.restore_verification import find_unreadable
-from dynamo.features.backup.engine.snapshots import Snapshots
+from dynamo.features.backup.engine.snapshots import SnapshotBrowser
 from dynamo.features.backup.permissions.anonymous import make_version_private
 from dynamo.features.backup.permissions.settings import acl_of, restrict_acl
 from dynamo.features.backup.rules import protocol
@@ -36,11 +36,15 @@ from dynamo.features.backup.rules.restoring import missing_versions
 from dynamo.features.backup.rules.snapshots import BucketState, PageEntry
 from dynamo.kernel.model.formats.parts import PARTS_META
 
-_DIFFERS = "The file in the cluster differs, and is kept."
-_RESTRICTED = "Its ACL was restricted after the snapshot. The removed grants are not restored."
-_UNREADABLE = "The cluster still cannot read it. A repair needs release 0.5 or later on the node."
+_DIFFERS_REASON = "The file in the cluster differs, and is kept."
+_RESTRICTED_REASON = (
+    "Its ACL was restricted after the snapshot. The removed grants are not restored."
+)
+_UNREADABLE_REASON = (
+    "The cluster still cannot read it. A repair needs release 0.5 or later on the node."
+)
 
-_Listed = dict[str, tuple[SavedVersion, ...]]
+_VersionsByName = dict[str, tuple[SavedVersion, ...]]
 
 
 @attrs.define(eq=False)
@@ -50,10 +54,10 @@ class BucketRestorer:
     Versions that are unreadable in the backup count as "damaged", and those never saved as "gaps".
     """
 
-    link: BackupClient
-    snapshots: Snapshots
+    client: BackupClient
+    snapshots: SnapshotBrowser
     progress: BackupProgress
-    saved: BucketState
+    saved_state: BucketState
     target: SavedBucket | None
     """The destination bucket, or None if it does not exist in a dry run."""
 
@@ -67,30 +71,30 @@ class BucketRestorer:
     is_private_copy: bool
     """True if restored ACLs must not give access to anonymous clients."""
 
-    def send(self) -> None:
+    def upload_files(self) -> None:
         """Upload the missing files. Raise `Failure` on an error that affects all files."""
-        name = self.saved.bucket.name
-        if self.saved.problem:
-            self.progress.count("gaps", line=check.describe_gap(name, self.saved.problem))
-        indexes, damaged_files = pages.split_indexes(self.snapshots.folder, self.saved.indexes)
+        name = self.saved_state.bucket.name
+        if self.saved_state.problem:
+            self.progress.count("gaps", line=check.describe_gap(name, self.saved_state.problem))
+        indexes, damaged_files = pages.split_indexes(self.snapshots.repo, self.saved_state.indexes)
         for file in damaged_files:
             advice = self.snapshots.advise_on_list(name)
             self.progress.count("damaged", line=f"{check.describe_lost_index(name, file)} {advice}")
         matching_pages = (
             (after, page)
-            for after, page in pages.list_pages(self.snapshots.folder, indexes)
+            for after, page in pages.list_pages(self.snapshots.repo, indexes)
             if page.last >= self.prefix and after[: len(self.prefix)] <= self.prefix
         )
-        work_on(
+        run_in_threads(
             matching_pages,
             lambda: lambda bounds_and_page: self._send_page(*bounds_and_page),
             THREADS,
         )
 
     def _send_page(self, after: str, page: PageEntry) -> None:
-        name = self.saved.bucket.name
+        name = self.saved_state.bucket.name
         try:
-            records = pages.read_page(self.snapshots.folder, page, after)
+            records = pages.read_page(self.snapshots.repo, page, after)
         except BackupFileDamaged:
             advice = self.snapshots.advise_on_list(name, after + "\0", page.last)
             line = f"{check.describe_lost_page(name, page)} {advice}"
@@ -99,9 +103,9 @@ class BucketRestorer:
         saved_records = {
             record.name: record for record in records if record.key.startswith(self.prefix)
         }
-        cluster_versions = self._list(self.target, after, page, saved_records)
+        cluster_versions = self._list_versions(self.target, after, page, saved_records)
         if acl_records := {n: r for n, r in saved_records.items() if any(map(acl_of, r.versions))}:
-            original_versions = self._list(self.original, after, page, acl_records)
+            original_versions = self._list_versions(self.original, after, page, acl_records)
             if self.is_private_copy:
                 acl_records = {
                     n: self._make_private(r, cluster_versions.get(n, ()))
@@ -116,31 +120,33 @@ class BucketRestorer:
         ]
         repairs = self._find_unreadable(present_records) if self.verifies else {}
         small_records = []
-        read_bundle = lru_cache(maxsize=4)(self.snapshots.folder.get)
+        read_bundle = lru_cache(maxsize=4)(self.snapshots.repo.get_blob)
         for record in saved_records.values():
-            if not self._is_to_send(
+            if not self._triage_record(
                 record, cluster_versions.get(record.name, ()), record.name in repairs
             ):
                 continue
             try:
                 record = _with_bodies(record, read_bundle)
                 if record.name in repairs:
-                    self._store([record], {record.name: repairs[record.name]})
+                    self._store_records([record], {record.name: repairs[record.name]})
                 elif any(v.chunks or PARTS_META in v.meta for v in record.versions):
-                    self._store([record], {})
+                    self._store_records([record], {})
                 else:
                     small_records.append(record)
             except BackupFileDamaged:
-                self._count(
-                    record, "damaged", check.DAMAGED_CONTENT + self._advise(record, "damaged")
+                self._count_outcome(
+                    record,
+                    "damaged",
+                    check.DAMAGED_CONTENT + self._suggest_snapshot(record, "damaged"),
                 )
         for start in range(0, len(small_records), RECORDS_MAX):
-            self._store(small_records[start : start + RECORDS_MAX], {})
+            self._store_records(small_records[start : start + RECORDS_MAX], {})
 
-    def _list(
+    def _list_versions(
         self, bucket: SavedBucket | None, after: str, page: PageEntry, names: Container[str]
-    ) -> _Listed:
-        records = self.link.list_records(bucket, after, page.last) if bucket else ()
+    ) -> _VersionsByName:
+        records = self.client.list_records(bucket, after, page.last) if bucket else ()
         return {record.name: record.versions for record in records if record.name in names}
 
     def _make_private(self, record: SavedRecord, existing: tuple[SavedVersion, ...]) -> SavedRecord:
@@ -155,13 +161,13 @@ class BucketRestorer:
         return replace(record, versions=versions)
 
     def _restrict_acls(
-        self, records: dict[str, SavedRecord], *listings: _Listed
+        self, records: dict[str, SavedRecord], *listings: _VersionsByName
     ) -> dict[str, SavedRecord]:
         """Return records without the grants that a later snapshot or the cluster has removed."""
         later_versions = self.snapshots.find_later_versions(
-            self.saved.bucket, list(records.values())
+            self.saved_state.bucket, list(records.values())
         )
-        owner = (self.target or self.saved.bucket).properties.get("owner", "")
+        owner = (self.target or self.saved_state.bucket).properties.get("owner", "")
         restricted_records = {}
         for name, record in records.items():
             other_versions = later_versions[name] + [
@@ -169,56 +175,56 @@ class BucketRestorer:
             ]
             versions = tuple(restrict_acl(v, other_versions, owner) for v in record.versions)
             if versions != tuple(restrict_acl(version, (), owner) for version in record.versions):
-                self._count(record, "restricted", _RESTRICTED)
+                self._count_outcome(record, "restricted", _RESTRICTED_REASON)
             restricted_records[name] = replace(record, versions=versions)
         return restricted_records
 
-    def _advise(self, record: SavedRecord, category: str) -> str:
+    def _suggest_snapshot(self, record: SavedRecord, category: str) -> str:
         """Suggest another snapshot that has this record, unless such messages are suppressed."""
-        if self.progress.counts[f"{category} lines"] > NAMED_MAX:
+        if self.progress.counts[f"{category} lines"] > MESSAGES_MAX:
             return ""
-        return " " + self.snapshots.advise_on(self.saved.bucket.name, record.name)
+        return " " + self.snapshots.advise_on_record(self.saved_state.bucket.name, record.name)
 
     def _find_unreadable(self, records: list[SavedRecord]) -> dict[str, list[int]]:
-        return find_unreadable(self.link, self.target, records) if self.target else {}
+        return find_unreadable(self.client, self.target, records) if self.target else {}
 
-    def _is_to_send(
+    def _triage_record(
         self, record: SavedRecord, cluster_versions: tuple[SavedVersion, ...], is_unreadable: bool
     ) -> bool:
         """Return True if a record must be uploaded. Otherwise count its outcome."""
         if record.problem:
-            name = name_record(self.saved.bucket.name, record)
-            advice = "" if record.versions else self._advise(record, "gaps")
+            name = format_record(self.saved_state.bucket.name, record)
+            advice = "" if record.versions else self._suggest_snapshot(record, "gaps")
             self.progress.count("gaps", line=check.describe_gap(name, record.problem) + advice)
         missing_indexes = missing_versions(record.versions, cluster_versions)
         if missing_indexes is None and not self.overwrites:
-            self._count(record, "differs", _DIFFERS)
+            self._count_outcome(record, "differs", _DIFFERS_REASON)
         elif missing_indexes == [] and not is_unreadable:
-            self._count(record, "same")
+            self._count_outcome(record, "same")
         elif not self.is_dry_run:
             return True
         elif missing_indexes is None:
-            self._count(record, "overwritten", "The backup would replace it.")
+            self._count_outcome(record, "overwritten", "The backup would replace it.")
         else:
-            self._count(record, "restored")
+            self._count_outcome(record, "restored")
         self.progress.advance(record.size)
         return False
 
-    def _count(self, record: SavedRecord, category: str, reason: str = "") -> None:
-        bucket = self.target or self.saved.bucket
-        line = reason and f"{name_record(bucket.name, record)}: {reason}"
+    def _count_outcome(self, record: SavedRecord, category: str, reason: str = "") -> None:
+        bucket = self.target or self.saved_state.bucket
+        line = reason and f"{format_record(bucket.name, record)}: {reason}"
         self.progress.count(category, len(record.versions), line)
 
-    def _store(self, records: list[SavedRecord], repairs: dict[str, list[int]]) -> None:
+    def _store_records(self, records: list[SavedRecord], repairs: dict[str, list[int]]) -> None:
         """Upload records, retrying failures. Raises `BackupFileDamaged`."""
         for attempt in range(1, ATTEMPTS + 1):
             try:
-                outcomes = self._ask(records, repairs)
+                outcomes = self._send_records(records, repairs)
                 is_stored = outcomes[0].outcome in ("restored", "same")
                 if repairs and is_stored and self._find_unreadable(records):
-                    outcomes = [RecordOutcome("failed", _UNREADABLE)]
+                    outcomes = [RecordOutcome("failed", _UNREADABLE_REASON)]
             except Failure as failure:
-                if failure.ends_all or failure.exit_code == NOT_ALLOWED:
+                if failure.ends_all or failure.exit_code == EXIT_DENIED:
                     raise
                 outcomes = [RecordOutcome("failed", failure.message)] * len(records)
             failed_records = []
@@ -226,14 +232,14 @@ class BucketRestorer:
                 if result.outcome == "failed" and attempt < ATTEMPTS:
                     failed_records.append(record)
                 else:
-                    reason = _DIFFERS if result.outcome == "differs" else result.reason
-                    self._count(record, result.outcome, reason)
+                    reason = _DIFFERS_REASON if result.outcome == "differs" else result.reason
+                    self._count_outcome(record, result.outcome, reason)
                     self.progress.advance(sum(v.size for v in record.versions if not v.chunks))
             if not (records := failed_records):
                 return
-            self.link.pause(attempt)
+            self.client.pause(attempt)
 
-    def _ask(
+    def _send_records(
         self, records: list[SavedRecord], repairs: dict[str, list[int]]
     ) -> list[RecordOutcome]:
         assert self.target is not None
@@ -250,13 +256,13 @@ class BucketRestorer:
 
         def read_contents() -> Iterator[bytes]:
             for version, start in spans:
-                yield from self._read(version.chunks, start, version.size)
+                yield from self._read_range(version.chunks, start, version.size)
 
         request = protocol.RecordsToRestore(
             self.target.name, self.target.id, wire_records, self.overwrites, repairs
         )
         size = sum(version.size - start for version, start in spans)
-        return list(self.link.ask("files", request, list[RecordOutcome], read_contents, size))
+        return list(self.client.send("files", request, list[RecordOutcome], read_contents, size))
 
     def _send_segments(self, record: SavedRecord, version: SavedVersion) -> str:
         """Upload a large file's missing full-size segments, and return the upload id."""
@@ -266,18 +272,22 @@ class BucketRestorer:
         file_ref = self.target.name, self.target.id, record.key
         content_name = blake3(repr((record.version_id, version.content_id)).encode()).hexdigest(16)
         request = protocol.UploadWanted(*file_ref, content_name)
-        upload: protocol.SegmentUpload = self.link.ask("uploads", request, protocol.SegmentUpload)
+        upload: protocol.SegmentUpload = self.client.send(
+            "uploads", request, protocol.SegmentUpload
+        )
         for number in range(1, version.size // SEGMENT_BYTES + 1):
             if number in upload.numbers:
                 self.progress.advance(SEGMENT_BYTES)
                 continue
             stop = number * SEGMENT_BYTES
-            contents = partial(self._read, version.chunks, stop - SEGMENT_BYTES, stop)
+            contents = partial(self._read_range, version.chunks, stop - SEGMENT_BYTES, stop)
             segment = protocol.SegmentToStore(*file_ref, upload.id, number)
-            self.link.ask("segments", segment, None, contents, SEGMENT_BYTES)
+            self.client.send("segments", segment, None, contents, SEGMENT_BYTES)
         return upload.id
 
-    def _read(self, chunks: tuple[StoredPiece, ...], start: int, stop: int) -> Iterable[bytes]:
+    def _read_range(
+        self, chunks: tuple[StoredPiece, ...], start: int, stop: int
+    ) -> Iterable[bytes]:
         """Yield a byte range of a file from its chunks in the backup."""
         for chunk, chunk_stop in zip(
             chunks, accumulate(chunk.size for chunk in chunks), strict=True
@@ -285,7 +295,7 @@ class BucketRestorer:
             if (offset := chunk_stop - chunk.size) >= stop:
                 return
             if chunk_stop > start:
-                data = self.snapshots.folder.get(chunk)[max(start - offset, 0) : stop - offset]
+                data = self.snapshots.repo.get_blob(chunk)[max(start - offset, 0) : stop - offset]
                 yield data
                 self.progress.advance(len(data))
 

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from contextlib import closing
 
 from dynamo.client.failure import Failure
-from dynamo.client.threads import work_on
+from dynamo.client.threads import run_in_threads
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.cluster_client import THREADS
-from dynamo.features.backup.engine.progress import BackupProgress, name_record
+from dynamo.features.backup.engine.progress import BackupProgress, format_record
 from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
 from dynamo.features.backup.engine.revocations import list_pieces
 from dynamo.features.backup.rules.snapshots import (
@@ -35,7 +35,7 @@ def verify_blobs(repo: BackupRepository, progress: BackupProgress) -> None:
 
     progress.expect(sum(size for _, size in repo.list_blobs()))
     progress.begin("Reading")
-    work_on(repo.list_blobs(), lambda: verify_blob, THREADS)
+    run_in_threads(repo.list_blobs(), lambda: verify_blob, THREADS)
 
 
 def require_intact(repo: BackupRepository, time_ms: int) -> None:
@@ -68,7 +68,7 @@ def _check_snapshot(
     repo: BackupRepository, snapshot: BackupState, intact_pages: pages.NameSet
 ) -> Iterator[tuple[bool, str]]:
     """Yield one snapshot's faults. `intact_pages` caches intact pages shared between snapshots."""
-    if not all(map(repo.has, list_pieces(snapshot.catalog))):
+    if not all(map(repo.has_blob, list_pieces(snapshot.catalog))):
         yield True, "A part of the list of revoked keys and permissions is damaged or missing."
     for state in snapshot.buckets:
         name = state.bucket.name
@@ -78,7 +78,7 @@ def _check_snapshot(
         for file in damaged_files:
             yield True, describe_lost_index(name, file)
         for after, page in pages.list_pages(repo, indexes):
-            if (file := repo.file_of(page.piece)) not in intact_pages:
+            if (file := repo.blob_name(page.piece)) not in intact_pages:
                 faults = list(_check_page(repo, name, after, page))
                 yield from faults
                 if not faults:
@@ -90,7 +90,7 @@ def _check_page(
 ) -> Iterator[tuple[bool, str]]:
     try:
         missing_blobs = {
-            piece for piece in pages.read_references(repo, page) if not repo.has(piece)
+            piece for piece in pages.read_references(repo, page) if not repo.has_blob(piece)
         }
         records = pages.read_page(repo, page, after) if missing_blobs or page.gaps else []
     except BackupFileDamaged:
@@ -98,9 +98,9 @@ def _check_page(
         return
     for record in records:
         if not missing_blobs.isdisjoint(blobs_of([record])):
-            yield True, f"{name_record(bucket, record)}: {DAMAGED_CONTENT}"
+            yield True, f"{format_record(bucket, record)}: {DAMAGED_CONTENT}"
         elif record.problem:
-            yield False, describe_gap(name_record(bucket, record), record.problem)
+            yield False, describe_gap(format_record(bucket, record), record.problem)
 
 
 def describe_gap(name: str, problem: str) -> str:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 THREADS = 4
 """Number of concurrent requests."""
 
-ANSWER_S = 60.0
+RESPONSE_TIMEOUT_S = 60.0
 """Inactivity timeout. One request may wait for several quorums in sequence."""
 
 ATTEMPTS = 4
@@ -40,7 +40,7 @@ class BackupClient:
 
     def __init__(self, session: Session) -> None:
         self.timing = session.timing
-        self._client = session.client(ANSWER_S)
+        self._client = session.client(RESPONSE_TIMEOUT_S)
 
     def close(self) -> None:
         self._client.close()
@@ -53,20 +53,20 @@ class BackupClient:
         """Fetch the cluster's buckets, access keys and permissions. See `CatalogWanted`."""
         response = _post(self._client, "catalog", protocol.CatalogWanted(known_digests), read_all)
         if response.status in (404, 405):  # Releases before 0.7.0 send all revocations at once.
-            response = self._client.ask("GET", _PATH + "catalog", accept=(404,))
+            response = self._client.request("GET", _PATH + "catalog", accept=(404,))
         if response.status == 404:
             raise Failure("Backups require release 0.4 or later on the node.")
         if response.status != 200:
-            raise self._client.failure(response)
+            raise self._client.make_failure(response)
         return msgspec.msgpack.decode(response.body, type=Catalog)
 
     def record_backup(self, backup: LastBackup) -> None:
         """Report a complete backup to the cluster. Raises `Failure`."""
         body = msgspec.to_builtins(backup)
-        if self._client.ask("POST", _PATH + "last", body=body, accept=(404,)).status == 404:
+        if self._client.request("POST", _PATH + "last", body=body, accept=(404,)).status == 404:
             raise Failure("Recording backups requires release 0.5 or later on the node.")
 
-    def ask(
+    def send(
         self,
         route: str,
         request: msgspec.Struct,
@@ -77,7 +77,7 @@ class BackupClient:
         """Send a request followed by `size` bytes of `contents`, and decode the response."""
         response = _post(self._client, route, request, read_all, contents, size)
         if response.status != 200:
-            raise self._client.failure(response)
+            raise self._client.make_failure(response)
         return msgspec.msgpack.decode(response.body, type=response_type)
 
     def list_records(
@@ -87,7 +87,7 @@ class BackupClient:
         start: str | None = after
         while start is not None:
             request = protocol.ListingWanted(bucket.name, bucket.id, start, until)
-            listing = self.ask("listing", request, protocol.ListedRecords)
+            listing = self.send("listing", request, protocol.ListedRecords)
             yield from listing.records
             start = listing.next
 
@@ -97,7 +97,7 @@ class BackupClient:
         if response.status == 200:
             return msgspec.msgpack.decode(response.body, type=bool)
         if response.status != 404:
-            raise self._client.failure(response)
+            raise self._client.make_failure(response)
         # Release 0.4 lacks that route, so the range is downloaded.
         range_piece = StoredPiece(b"", request.stop - request.start)
         received_pieces = list[StoredPiece]()
@@ -125,7 +125,7 @@ class BackupClient:
             return None
 
         if (refusal := _post(self._client, "content", request, read_chunks)) is not None:
-            raise self._client.failure(refusal)
+            raise self._client.make_failure(refusal)
 
 
 def _post(

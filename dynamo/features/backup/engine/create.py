@@ -9,11 +9,11 @@ from threading import Lock
 import attrs
 from msgspec.structs import replace
 
-from dynamo.client.failure import NOT_ALLOWED, Failure
+from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.bucket_backup import BucketSaver
 from dynamo.features.backup.engine.cluster_client import BackupClient
-from dynamo.features.backup.engine.progress import BackupProgress, name_amount, say
+from dynamo.features.backup.engine.progress import BackupProgress, format_amount, print_message
 from dynamo.features.backup.engine.repository import BackupRepository
 from dynamo.features.backup.engine.revocations import save_segments
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
@@ -40,13 +40,13 @@ CHECKPOINT_S = 20.0
 class BackupRun:
     """Adds a snapshot of a cluster to a backup."""
 
-    link: BackupClient
-    folder: BackupRepository
+    client: BackupClient
+    repo: BackupRepository
     progress: BackupProgress
     catalog: Catalog
     compares_all: bool = False
 
-    _state: BackupState = attrs.field(init=False)
+    _snapshot: BackupState = attrs.field(init=False)
     """The new snapshot, without its buckets."""
 
     _buckets: dict[str, BucketState] = attrs.field(factory=dict, init=False)
@@ -58,62 +58,62 @@ class BackupRun:
 
     def run(self, now_ms: int, keep_ms: int | None, *, is_new_cluster: bool) -> BackupState:
         """Store a snapshot and return it. It may be incomplete. Raises `Failure`."""
-        base = self.folder.read_unfinished() or self.folder.read_newest()
-        self._begin(base, now_ms, keep_ms, is_new_cluster)
+        base = self.repo.read_unfinished() or self.repo.read_newest()
+        self._begin_snapshot(base, now_ms, keep_ms, is_new_cluster)
         self.progress.expect(sum(bucket.size for bucket in self.catalog.buckets))
         try:
             for bucket in self.catalog.buckets:
-                self._save(bucket)
+                self._save_bucket(bucket)
             # The cluster may have created its first encryption key during the backup.
-            self._add_sealing_keys(self.link.read_catalog())
+            self._add_sealing_keys(self.client.read_catalog())
         except BaseException:
             with suppress(Failure):
                 self._checkpoint()
             raise
         bucket_states = [self._buckets.get(bucket.name) for bucket in self.catalog.buckets]
-        snapshot = replace(self._state, buckets=tuple(filter(None, bucket_states)))
-        self.folder.write_snapshot(snapshot, is_finished=True)
+        snapshot = replace(self._snapshot, buckets=tuple(filter(None, bucket_states)))
+        self.repo.write_snapshot(snapshot, is_finished=True)
         return snapshot
 
-    def _begin(
+    def _begin_snapshot(
         self, base: BackupState | None, now_ms: int, keep_ms: int | None, is_new_cluster: bool
     ) -> None:
         catalog = self.catalog
-        timing = self.link.timing
+        timing = self.client.timing
         if base is not None:
             self._buckets = {state.bucket.name: state for state in base.buckets}
             if set(base.catalog.births).isdisjoint(catalog.births):
                 if not is_new_cluster:
                     raise Failure(
-                        f"{self.folder.path} contains the backup of another cluster, named "
+                        f"{self.repo.path} contains the backup of another cluster, named "
                         f"{base.catalog.cluster}. Nothing was changed. Use a separate directory. "
                         "If this cluster was restored from this backup and replaces the old one, "
                         "add --new-cluster."
                     )
                 self._buckets = {n: replace(b, position="") for n, b in self._buckets.items()}
-        self.folder.mark_dirty()
-        catalog = save_segments(self.link, self.folder, catalog, base.catalog if base else None)
+        self.repo.mark_dirty()
+        catalog = save_segments(self.client, self.repo, catalog, base.catalog if base else None)
         self.catalog = catalog
-        time_ms = max([now_ms, *(snapshot_ms + 1 for snapshot_ms in self.folder.list_snapshots())])
+        time_ms = max([now_ms, *(snapshot_ms + 1 for snapshot_ms in self.repo.list_snapshots())])
         # A shorter retention is stored only after pruning has applied it.
         keep_ms = (keep_ms or KEEP_MS) if base is None else max(keep_ms or 0, base.keep_ms)
-        self._state = BackupState(time_ms, keep_ms, replace(catalog, buckets=()), ())
+        self._snapshot = BackupState(time_ms, keep_ms, replace(catalog, buckets=()), ())
         self._checkpointed_at = timing.now()
         if base is not None:
             self._add_sealing_keys(base.catalog)  # Unreadable files keep their old encrypted copy.
 
     def _add_sealing_keys(self, source: Catalog) -> None:
-        catalog = self._state.catalog
+        catalog = self._snapshot.catalog
         keys = tuple(dict.fromkeys((*catalog.sealing_keys, *source.sealing_keys)))
-        self._state = replace(self._state, catalog=replace(catalog, sealing_keys=keys))
+        self._snapshot = replace(self._snapshot, catalog=replace(catalog, sealing_keys=keys))
 
-    def _save(self, bucket: SavedBucket) -> None:
+    def _save_bucket(self, bucket: SavedBucket) -> None:
         """Back up a bucket. On failure, keep its previously saved data."""
         self.progress.begin(bucket.name)
         base = self._buckets.get(bucket.name)
         if base is None or base.bucket.created_ms != bucket.created_ms:
             base = BucketState(bucket)
-        indexes, damaged_files = pages.split_indexes(self.folder, base.indexes)
+        indexes, damaged_files = pages.split_indexes(self.repo, base.indexes)
         base = self._buckets[bucket.name] = replace(
             base, indexes=indexes, position="" if damaged_files else base.position
         )
@@ -124,26 +124,28 @@ class BackupRun:
                 )
             position, changed_keys = self._read_feed(bucket, base)
             self._saver = BucketSaver(
-                self.link, self.folder, self.progress, bucket, indexes, changed_keys
+                self.client, self.repo, self.progress, bucket, indexes, changed_keys
             )
             self._saver.save(partial(self._checkpoint, CHECKPOINT_S))
         except Failure as failure:
             if failure.code == "no_such_bucket":
-                say(f"{bucket.name} was deleted during the backup.")
-                self._set(bucket.name, None)
-            elif failure.ends_all or failure.exit_code == NOT_ALLOWED:
+                print_message(f"{bucket.name} was deleted during the backup.")
+                self._finish_bucket(bucket.name, None)
+            elif failure.ends_all or failure.exit_code == EXIT_DENIED:
                 raise
             else:
                 self.progress.count("buckets", line=f"{bucket.name}: {failure.message}")
-                self._set(bucket.name, replace(self._partial_state(base), problem=failure.message))
+                self._finish_bucket(
+                    bucket.name, replace(self._partial_state(base), problem=failure.message)
+                )
             return
-        compared_ms = self._state.time_ms if changed_keys is None else base.compared_ms
+        compared_ms = self._snapshot.time_ms if changed_keys is None else base.compared_ms
         state = BucketState(bucket, self._saver.write_indexes(), position, compared_ms)
-        self._set(bucket.name, state)
-        totals = pages.add_up(self.folder, [state])
-        say(f"{bucket.name}: {name_amount(totals.versions, totals.size)}")
+        self._finish_bucket(bucket.name, state)
+        totals = pages.sum_totals(self.repo, [state])
+        print_message(f"{bucket.name}: {format_amount(totals.versions, totals.size)}")
 
-    def _set(self, name: str, state: BucketState | None) -> None:
+    def _finish_bucket(self, name: str, state: BucketState | None) -> None:
         self._saver = None
         if state is None:
             del self._buckets[name]
@@ -157,10 +159,10 @@ class BackupRun:
 
         def read_changes(position: str) -> ChangedFiles:
             request = ChangesWanted(bucket.name, bucket.id, position)
-            page: ChangedFiles = self.link.ask("changes", request, ChangedFiles)
+            page: ChangedFiles = self.client.send("changes", request, ChangedFiles)
             return page
 
-        is_due = self.compares_all or self._state.time_ms > base.compared_ms + COMPARE_MS
+        is_due = self.compares_all or self._snapshot.time_ms > base.compared_ms + COMPARE_MS
         # Changed bucket properties can expose different versions without a feed event.
         is_same = (base.bucket.id, base.bucket.properties) == (bucket.id, bucket.properties)
         position = base.position if is_same and not is_due else ""
@@ -188,12 +190,12 @@ class BackupRun:
     def _checkpoint(self, after_s: float = 0.0) -> None:
         """Write a checkpoint, unless the last one is less than `after_s` old."""
         with self._checkpoint_lock:
-            if self.link.timing.now() < self._checkpointed_at + after_s:
+            if self.client.timing.now() < self._checkpointed_at + after_s:
                 return
             buckets = dict(self._buckets)
             if self._saver is not None:
                 name = self._saver.bucket.name
                 buckets[name] = self._partial_state(buckets[name])
-            snapshot = replace(self._state, buckets=tuple(buckets.values()))
-            self.folder.write_snapshot(snapshot, is_finished=False)
-            self._checkpointed_at = self.link.timing.now()
+            snapshot = replace(self._snapshot, buckets=tuple(buckets.values()))
+            self.repo.write_snapshot(snapshot, is_finished=False)
+            self._checkpointed_at = self.client.timing.now()

@@ -17,7 +17,7 @@ def describe_losses(repo: BackupRepository, old: BackupState, new: BackupState) 
     new_buckets = {state.bucket.name: state for state in new.buckets}
     for old_state in old.buckets:
         name = old_state.bucket.name
-        totals = pages.add_up(repo, [old_state])
+        totals = pages.sum_totals(repo, [old_state])
         new_state = new_buckets.get(name)
         if new_state is None or new_state.bucket.created_ms != old_state.bucket.created_ms:
             yield f"the bucket {name}" + " (a new one has its name)" * (new_state is not None)

@@ -21,9 +21,9 @@ from dynamo.features.backup.rules.snapshots import (
     blobs_of,
 )
 
-_index = msgspec.msgpack.Decoder(list[PageEntry])
-_page = msgspec.msgpack.Decoder(StoredPage)
-_records = msgspec.msgpack.Decoder(list[SavedRecord])
+_INDEX_DECODER = msgspec.msgpack.Decoder(list[PageEntry])
+_PAGE_DECODER = msgspec.msgpack.Decoder(StoredPage)
+_RECORDS_DECODER = msgspec.msgpack.Decoder(list[SavedRecord])
 
 
 class SavedTotals(NamedTuple):
@@ -34,11 +34,11 @@ class SavedTotals(NamedTuple):
 
 def read_index(repo: BackupRepository, index: StoredPiece) -> list[PageEntry]:
     """Return the pages in an index. Raises `BackupFileDamaged`, like all readers in this module."""
-    return _index.decode(repo.get(index))
+    return _INDEX_DECODER.decode(repo.get_blob(index))
 
 
 def write_index(repo: BackupRepository, pages: list[PageEntry]) -> StoredPiece:
-    return repo.put(msgspec.msgpack.encode(pages))
+    return repo.put_blob(msgspec.msgpack.encode(pages))
 
 
 def list_pages(
@@ -61,14 +61,14 @@ def split_indexes(
     damaged_files = []
     for index in indexes:
         try:
-            repo.get(index)
+            repo.get_blob(index)
             intact_indexes.append(index)
         except BackupFileDamaged as error:
             damaged_files.append(str(error))
     return tuple(intact_indexes), damaged_files
 
 
-def add_up(repo: BackupRepository, buckets: Iterable[BucketState]) -> SavedTotals:
+def sum_totals(repo: BackupRepository, buckets: Iterable[BucketState]) -> SavedTotals:
     """Total the versions, bytes and unreadable records of these buckets. Skip damaged indexes."""
     versions = size = gaps = 0
     for bucket in buckets:
@@ -89,12 +89,14 @@ def is_complete(repo: BackupRepository, snapshot: BackupState) -> bool:
 
 def read_references(repo: BackupRepository, page: PageEntry) -> list[StoredPiece]:
     """Return the content blobs that a page references."""
-    return _page.decode(repo.get(page.piece)).needs
+    return _PAGE_DECODER.decode(repo.get_blob(page.piece)).needs
 
 
 def read_page(repo: BackupRepository, page: PageEntry, after: str) -> list[SavedRecord]:
     """Return the records of a page whose keys sort after the given key."""
-    records = _records.decode(zlib.decompress(_page.decode(repo.get(page.piece)).records))
+    records = _RECORDS_DECODER.decode(
+        zlib.decompress(_PAGE_DECODER.decode(repo.get_blob(page.piece)).records)
+    )
     return records if records[0].name > after else [r for r in records if r.name > after]
 
 
@@ -103,18 +105,18 @@ def write_page(repo: BackupRepository, records: list[SavedRecord]) -> PageEntry:
     if bodies := [
         version.body for record in records for version in record.versions if version.body
     ]:
-        records = list(_bundled(records, repo.put(b"".join(bodies))))
+        records = list(_point_into_bundle(records, repo.put_blob(b"".join(bodies))))
     page = StoredPage(blobs_of(records), zlib.compress(msgspec.msgpack.encode(records), 1))
     return PageEntry(
         last=records[-1].name,
-        piece=repo.put(msgspec.msgpack.encode(page)),
+        piece=repo.put_blob(msgspec.msgpack.encode(page)),
         versions=sum(len(record.versions) for record in records),
         size=sum(record.size for record in records),
         gaps=sum(bool(record.problem) for record in records),
     )
 
 
-def _bundled(records: list[SavedRecord], bundle: StoredPiece) -> Iterator[SavedRecord]:
+def _point_into_bundle(records: list[SavedRecord], bundle: StoredPiece) -> Iterator[SavedRecord]:
     stop = 0
     for record in records:
         versions = []

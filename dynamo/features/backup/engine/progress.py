@@ -7,20 +7,20 @@ from threading import Lock
 
 import click
 
-from dynamo.client.terminal import Bar
+from dynamo.client.terminal import ProgressBar
 from dynamo.features.backup.rules.manifest import SavedRecord
 from dynamo.kernel.model.formats.versions import NULL
-from dynamo.text.phrases import format_count, format_size, moment, names, printable
+from dynamo.text.phrases import format_count, format_size, printable, render_names, render_time
 from dynamo.text.timestamps import timestamp
 
-NAMED_MAX = 100
+MESSAGES_MAX = 100
 """Maximum messages printed per category."""
 
 
 class BackupProgress:
     """Thread-safe progress counters."""
 
-    def __init__(self, bar: Bar) -> None:
+    def __init__(self, bar: ProgressBar) -> None:
         self._bar = bar
         self._lock = Lock()
         self.counts = Counter[str]()
@@ -41,47 +41,47 @@ class BackupProgress:
             self._bar.show(done=done_bytes, total=max(done_bytes, self._bar.total or 0))
 
     def count(self, category: str, amount: int = 1, line: str = "") -> None:
-        """Increment a counter, and print `line` unless `NAMED_MAX` is exceeded."""
+        """Increment a counter, and print `line` unless `MESSAGES_MAX` is exceeded."""
         with self._lock:
             self.counts[category] += amount
             self.counts[f"{category} lines"] += bool(line)
-            if line and self.counts[f"{category} lines"] <= NAMED_MAX:
-                say(line)
-            elif line and self.counts[f"{category} lines"] == NAMED_MAX + 1:
-                say("Further messages of this kind are suppressed.")
+            if line and self.counts[f"{category} lines"] <= MESSAGES_MAX:
+                print_message(line)
+            elif line and self.counts[f"{category} lines"] == MESSAGES_MAX + 1:
+                print_message("Further messages of this kind are suppressed.")
 
 
 class Warnings:
     """Prints warnings to stderr, and collects them for the output of --json."""
 
     def __init__(self) -> None:
-        self.texts: list[str] = []
+        self.messages: list[str] = []
 
     def add(self, message: str) -> None:
         """Print a warning, unless it is a repetition."""
-        if message not in self.texts:
-            self.texts.append(message)
-            say(f"Warning: {message}")
+        if message not in self.messages:
+            self.messages.append(message)
+            print_message(f"Warning: {message}")
 
 
-def say(message: str) -> None:
+def print_message(message: str) -> None:
     """Print untrusted text to stderr, escaping control characters."""
     click.echo(printable(message), err=True)
 
 
-def name_record(bucket: str, record: SavedRecord) -> str:
+def format_record(bucket: str, record: SavedRecord) -> str:
     version = "" if record.version_id == NULL else f" (version {record.version_id})"
     return f"{bucket}/{record.key}{version}"
 
 
-def name_time(time_ms: int, now: float) -> str:
+def format_snapshot_time(time_ms: int, now: float) -> str:
     """Format a snapshot time in a form that `--as-of` accepts."""
-    return moment(timestamp(time_ms), now, with_seconds=True)
+    return render_time(timestamp(time_ms), now, with_seconds=True)
 
 
-def name_counts(counts: Counter[str], **nouns: str) -> str:
+def format_counts(counts: Counter[str], **nouns: str) -> str:
     """Format nonzero counters, as in "2 files and 1 bucket"."""
-    return names(
+    return render_names(
         [
             format_count(counts[category], noun)
             for category, noun in nouns.items()
@@ -90,6 +90,6 @@ def name_counts(counts: Counter[str], **nouns: str) -> str:
     )
 
 
-def name_amount(versions: int, size: int) -> str:
+def format_amount(versions: int, size: int) -> str:
     """Format a file count and size. Each version and sibling counts as a file."""
     return f"{format_count(versions, 'file')}, {format_size(size)}"

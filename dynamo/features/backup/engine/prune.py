@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 import attrs
 
-from dynamo.client.failure import TRY_LATER, Failure
+from dynamo.client.failure import EXIT_TEMPFAIL, Failure
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import require_intact
-from dynamo.features.backup.engine.progress import Warnings, name_time, say
+from dynamo.features.backup.engine.progress import Warnings, format_snapshot_time, print_message
 from dynamo.features.backup.engine.repository import STATES, BackupFileDamaged, BackupRepository
 from dynamo.features.backup.engine.revocations import list_pieces
 from dynamo.features.backup.rules import retention
@@ -37,34 +37,36 @@ class PrunePlan(NamedTuple):
 class Pruner:
     """Prunes one backup. Its methods raise `Failure` if they cannot delete safely."""
 
-    folder: BackupRepository
+    repo: BackupRepository
     now_ms: int
     warnings: Warnings = attrs.field(factory=Warnings)
-    pruned: int = 0
-    freed: int = 0
+    pruned_count: int = 0
+    freed_bytes: int = 0
 
     def is_due(self, keep_ms: int) -> bool:
         """Return True if a regular run should prune now."""
-        expired = retention.find_expired(self.folder.list_snapshots(), keep_ms, self.now_ms)
+        expired = retention.find_expired(self.repo.list_snapshots(), keep_ms, self.now_ms)
         return retention.is_batch_due(expired, keep_ms, self.now_ms)
 
     def collect_garbage(self) -> None:
         """Delete the blobs that no snapshot references, and the checkpoint of a failed run."""
-        times = self._list_all()
-        with closing(_References(self.folder)) as references:
-            references.keep(times)
+        times = self._list_snapshots()
+        with closing(_BlobReferences(self.repo)) as references:
+            references.mark_live(times)
             self._sweep((), references)
 
     def prune(self, keep_ms: int, usual_keep_ms: int, approve: Callable[[PrunePlan], bool]) -> None:
         """Delete the expired snapshots, if `approve` agrees. Then also collect garbage."""
-        times = self._list_all()
+        times = self._list_snapshots()
         incomplete = {time_ms for time_ms in times if not self._is_complete(time_ms)}
         expired = retention.find_expired(times, keep_ms, self.now_ms, incomplete)
         if not expired:
             return
-        with closing(_References(self.folder)) as references:
-            retained = references.keep([time_ms for time_ms in times if time_ms not in expired])
-            require_intact(self.folder, max(set(times) - incomplete, default=times[-1]))
+        with closing(_BlobReferences(self.repo)) as references:
+            retained = references.mark_live(
+                [time_ms for time_ms in times if time_ms not in expired]
+            )
+            require_intact(self.repo, max(set(times) - incomplete, default=times[-1]))
             usually_expired = retention.find_expired(times, usual_keep_ms, self.now_ms, incomplete)
             if len(expired) > len(usually_expired):
                 timing_concern = f"The previous retention was {format_time(usual_keep_ms / 1000)}."
@@ -72,52 +74,55 @@ class Pruner:
                 timing_concern = retention.explain_unusual_timing(
                     times, expired, keep_ms, self.now_ms
                 )
-            loss_concern = retention.explain_unusual_loss(references.measure(expired), retained)
+            loss_concern = retention.explain_unusual_loss(
+                references.measure_expired(expired), retained
+            )
             summary = (
                 f"A retention of {format_time(keep_ms / 1000)} deletes {len(expired)} of "
-                f"{len(times)} snapshots, up to {name_time(max(expired), self.now_ms / 1000)}."
+                f"{len(times)} snapshots, up to "
+                f"{format_snapshot_time(max(expired), self.now_ms / 1000)}."
             )
             if approve(PrunePlan(summary, f"{timing_concern} {loss_concern}".strip())):
                 self._sweep(expired, references)
 
-    def _list_all(self) -> list[int]:
+    def _list_snapshots(self) -> list[int]:
         """Return all snapshot times. Fail if one is missing, since it may yet be recovered."""
-        times = self.folder.list_snapshots()
-        if missing_times := self.folder.list_missing(times):
+        times = self.repo.list_snapshots()
+        if missing_times := self.repo.list_missing(times):
             raise Failure(
-                f"Nothing was pruned. {describe_missing(self.folder, missing_times)} "
-                f"{advise_on_missing(self.folder)}"
+                f"Nothing was pruned. {describe_missing(self.repo, missing_times)} "
+                f"{advise_on_missing(self.repo)}"
             )
         return times
 
     def _is_complete(self, time_ms: int) -> bool:
         try:
-            return pages.is_complete(self.folder, self.folder.read_snapshot(time_ms))
+            return pages.is_complete(self.repo, self.repo.read_snapshot(time_ms))
         except BackupFileDamaged as error:
             self.warnings.add(f"{error} is damaged. Run `dynamo backup check`.")
             return False
 
-    def _sweep(self, expired: Collection[int], references: _References) -> None:
+    def _sweep(self, expired: Collection[int], references: _BlobReferences) -> None:
         freed_bytes = 0
-        with self.folder.without_readers() as is_alone:
+        with self.repo.without_readers() as is_alone:
             if not is_alone:
                 message = "Nothing was pruned, because a check or a restore is running."
-                raise Failure(message, TRY_LATER)
-            self.folder.delete_snapshots(expired)
-            self.pruned += len(expired)
-            for name, size in self.folder.list_blobs():
-                if name not in references.kept:
-                    self.folder.delete_blob(name)
+                raise Failure(message, EXIT_TEMPFAIL)
+            self.repo.delete_snapshots(expired)
+            self.pruned_count += len(expired)
+            for name, size in self.repo.list_blobs():
+                if name not in references.live_blobs:
+                    self.repo.delete_blob(name)
                     freed_bytes += size
-            self.folder.mark_clean()
-        self.freed += freed_bytes
+            self.repo.mark_clean()
+        self.freed_bytes += freed_bytes
         if expired:
-            say(
+            print_message(
                 f"Pruned {format_count(len(expired), 'snapshot')}, "
                 f"freeing {format_size(freed_bytes)}."
             )
         elif freed_bytes:
-            say(f"Deleted {format_size(freed_bytes)} that failed runs had left behind.")
+            print_message(f"Deleted {format_size(freed_bytes)} that failed runs had left behind.")
 
 
 def advise_on_missing(repo: BackupRepository) -> str:
@@ -132,55 +137,60 @@ def describe_missing(repo: BackupRepository, missing_times: Collection[int]) -> 
     return f"{repo.path / STATES} lacks {count}, up to {snapshot_file_name(max(missing_times))}."
 
 
-class _References:
+class _BlobReferences:
     """The blobs that snapshots reference. Shared indexes and pages are read only once."""
 
     def __init__(self, repo: BackupRepository) -> None:
-        self._folder = repo
+        self._repo = repo
         self._content_size = 0
-        self.kept, self._expired, self._visited = (pages.NameSet() for _ in range(3))
+        self.live_blobs, self._expired_blobs, self._visited_blobs = (
+            pages.NameSet() for _ in range(3)
+        )
 
     def close(self) -> None:
-        for names in (self.kept, self._expired, self._visited):
+        for names in (self.live_blobs, self._expired_blobs, self._visited_blobs):
             names.close()
 
-    def keep(self, times: Collection[int]) -> list[SnapshotUsage]:
-        """Add the blobs of these snapshots to `kept`. Return their usage, newest first."""
+    def mark_live(self, times: Collection[int]) -> list[SnapshotUsage]:
+        """Add the blobs of these snapshots to `live_blobs`. Return their usage, newest first."""
         try:
-            return [self._mark(time_ms, self.kept) for time_ms in sorted(times, reverse=True)]
+            return [
+                self._mark_snapshot(time_ms, self.live_blobs)
+                for time_ms in sorted(times, reverse=True)
+            ]
         except BackupFileDamaged as error:
             raise Failure(
                 f"Nothing was pruned, because {error} is damaged. Run `dynamo backup check`."
             ) from None
 
-    def measure(self, times: Collection[int]) -> list[SnapshotUsage]:
-        """Return the usage of the expired snapshots that are readable. Call `keep` first."""
+    def measure_expired(self, times: Collection[int]) -> list[SnapshotUsage]:
+        """Return the usage of the expired snapshots that are readable. Call `mark_live` first."""
         usages = []
         for time_ms in sorted(times, reverse=True):
             with suppress(BackupFileDamaged):
-                usages.append(self._mark(time_ms, self._expired))
+                usages.append(self._mark_snapshot(time_ms, self._expired_blobs))
         return usages
 
-    def _mark(self, time_ms: int, marked_blobs: pages.NameSet) -> SnapshotUsage:
-        snapshot = self._folder.read_snapshot(time_ms)
+    def _mark_snapshot(self, time_ms: int, marked_blobs: pages.NameSet) -> SnapshotUsage:
+        snapshot = self._repo.read_snapshot(time_ms)
         size = 0
         for blob, is_content in self._list_references(snapshot):
-            name = self._folder.file_of(blob)
-            if name not in self.kept and marked_blobs.add(name) and is_content:
+            name = self._repo.blob_name(blob)
+            if name not in self.live_blobs and marked_blobs.add(name) and is_content:
                 size += blob.size
         self._content_size += size
-        totals = pages.add_up(self._folder, snapshot.buckets)
+        totals = pages.sum_totals(self._repo, snapshot.buckets)
         # The totals count duplicate content repeatedly.
         return SnapshotUsage(totals.versions, min(totals.size, self._content_size), size)
 
     def _list_references(self, snapshot: BackupState) -> Iterator[tuple[StoredPiece, bool]]:
         """Yield (blob, is_file_content) for a snapshot, skipping indexes and pages already seen."""
-        repo = self._folder
+        repo = self._repo
         yield from ((piece, False) for piece in list_pieces(snapshot.catalog))
         for index in (time_ms for bucket in snapshot.buckets for time_ms in bucket.indexes):
-            if self._visited.add(repo.file_of(index)):
+            if self._visited_blobs.add(repo.blob_name(index)):
                 yield index, False
                 for page in pages.read_index(repo, index):
-                    if self._visited.add(repo.file_of(page.piece)):
+                    if self._visited_blobs.add(repo.blob_name(page.piece)):
                         yield page.piece, False
                         yield from ((blob, True) for blob in pages.read_references(repo, page))

@@ -18,7 +18,7 @@ from pathlib import Path
 import msgspec
 from blake3 import blake3
 
-from dynamo.client.failure import NOT_ALLOWED, NOT_THERE, TRY_LATER, WRONG_USE, Failure
+from dynamo.client.failure import EXIT_DENIED, EXIT_NOT_FOUND, EXIT_TEMPFAIL, EXIT_USAGE, Failure
 from dynamo.features.backup.rules import cipher
 from dynamo.features.backup.rules.manifest import StoredPiece
 from dynamo.features.backup.rules.snapshots import BackupState, snapshot_file_name, snapshot_time
@@ -58,7 +58,7 @@ _IGNORED_ENTRIES = {
 }
 """Directory entries that are ignored when checking that a new backup directory is empty."""
 
-AskPassphrase = Callable[[bool], str]
+PassphraseReader = Callable[[bool], str]
 """Returns the passphrase. Its argument is True for a new backup."""
 
 
@@ -72,69 +72,69 @@ class BackupRepository:
     def __init__(self, path: Path, backup_cipher: cipher.BackupCipher) -> None:
         self.path = path
         self._cipher = backup_cipher
-        self.added = 0
+        self.added_bytes = 0
         """Bytes of new blobs written."""
 
-        self.damaged = set(_list(path / DAMAGED))
+        self.damaged_blobs = set(_list_directory(path / DAMAGED))
         """The names of the blobs that were found damaged."""
 
-    def file_of(self, piece: StoredPiece) -> str:
+    def blob_name(self, piece: StoredPiece) -> str:
         return self._cipher.name(piece.digest)
 
     def _blob_path(self, name: str) -> str:
         return f"{self.path}/{PIECES}/{name[:2]}/{name}"
 
-    def has(self, piece: StoredPiece) -> bool:
+    def has_blob(self, piece: StoredPiece) -> bool:
         """Return True if a blob exists, has the right size, and is not marked as damaged."""
-        name = self.file_of(piece)
+        name = self.blob_name(piece)
         try:
             size = os.stat(self._blob_path(name)).st_size
         except OSError:
             return False
-        return size == piece.size + cipher.SEAL_BYTES and name not in self.damaged
+        return size == piece.size + cipher.SEAL_BYTES and name not in self.damaged_blobs
 
-    def put(self, data: bytes) -> StoredPiece:
+    def put_blob(self, data: bytes) -> StoredPiece:
         """Store a blob, unless it already exists."""
         piece = StoredPiece(blake3(data).digest(), len(data))
-        if not self.has(piece):
-            name = self.file_of(piece)
-            _write(self.path, Path(self._blob_path(name)), self._cipher.seal(data, name))
-            self.added += len(data)
-            self._mark(name, is_damaged=False)
+        if not self.has_blob(piece):
+            name = self.blob_name(piece)
+            _write_file(self.path, Path(self._blob_path(name)), self._cipher.seal(data, name))
+            self.added_bytes += len(data)
+            self._mark_damage(name, is_damaged=False)
         return piece
 
-    def get(self, piece: StoredPiece) -> bytes:
+    def get_blob(self, piece: StoredPiece) -> bytes:
         """Return the content of a blob. Raises `BackupFileDamaged`."""
-        return self.read_blob(self.file_of(piece))
+        return self.read_blob(self.blob_name(piece))
 
     def read_blob(self, name: str) -> bytes:
         """Read and verify a blob by file name, and update its damage marker."""
-        data = self._cipher.open(_read(Path(self._blob_path(name))), name)
+        data = self._cipher.open(_read_file(Path(self._blob_path(name))), name)
         if data is not None and self._cipher.name(blake3(data).digest()) != name:
             data = None
-        self._mark(name, is_damaged=data is None)
+        self._mark_damage(name, is_damaged=data is None)
         if data is None:
             raise BackupFileDamaged(f"{PIECES}/{name[:2]}/{name}")
         return data
 
-    def _mark(self, name: str, *, is_damaged: bool) -> None:
+    def _mark_damage(self, name: str, *, is_damaged: bool) -> None:
         """Set or clear the marker that makes the next backup rewrite a blob."""
-        if is_damaged == (name in self.damaged):
+        if is_damaged == (name in self.damaged_blobs):
             return
         marker = self.path / DAMAGED / name
         with suppress(OSError):  # The backup may be mounted read-only.
             if is_damaged:
-                self.damaged.add(name)
+                self.damaged_blobs.add(name)
                 marker.parent.mkdir(exist_ok=True)
                 marker.touch()
             else:
-                self.damaged.discard(name)
+                self.damaged_blobs.discard(name)
                 marker.unlink()
 
     def list_blobs(self) -> Iterator[tuple[str, int]]:
         """Yield the file name and size of every blob."""
         for prefix in range(256):
-            for name in _list(self.path / PIECES / f"{prefix:02x}"):
+            for name in _list_directory(self.path / PIECES / f"{prefix:02x}"):
                 if re.fullmatch("[0-9a-f]{64}", name) and name.startswith(f"{prefix:02x}"):
                     try:
                         size = os.stat(self._blob_path(name)).st_size
@@ -145,7 +145,7 @@ class BackupRepository:
     def delete_blob(self, name: str) -> None:
         """Delete a blob that no snapshot references."""
         os.unlink(self._blob_path(name))
-        self._mark(name, is_damaged=False)
+        self._mark_damage(name, is_damaged=False)
 
     def list_snapshots(self) -> list[int]:
         """Return the times of all snapshots, the oldest first."""
@@ -157,7 +157,7 @@ class BackupRepository:
         expected = set(_list_times(self.path / EXPECTED))
         return sorted(expected.difference(self.list_snapshots() if times is None else times))
 
-    def _expect_present(self) -> None:
+    def _write_expected_markers(self) -> None:
         markers_dir = self.path / EXPECTED
         markers_dir.mkdir(exist_ok=True)
         for time_ms in set(self.list_snapshots()).difference(_list_times(markers_dir)):
@@ -187,7 +187,7 @@ class BackupRepository:
             return None
 
     def _read_snapshot(self, name: str) -> BackupState:
-        data = self._cipher.open(_read(self.path / name), "state")
+        data = self._cipher.open(_read_file(self.path / name), "state")
         if data is None:
             raise BackupFileDamaged(name)
         return msgspec.msgpack.decode(data, type=BackupState)
@@ -197,33 +197,33 @@ class BackupRepository:
         name = f"{STATES}/{snapshot_file_name(snapshot.time_ms)}" if is_finished else UNFINISHED
         snapshot = msgspec.structs.replace(snapshot, is_checkpoint=not is_finished)
         ciphertext = self._cipher.seal(msgspec.msgpack.encode(snapshot), "state")
-        with _writing(self.path):
+        with _convert_write_errors(self.path):
             # A killed run may have left blobs whose directory entries are not yet synced.
-            for prefix in _list(self.path / PIECES):
+            for prefix in _list_directory(self.path / PIECES):
                 if re.fullmatch("[0-9a-f]{2}", prefix):
                     _sync(self.path / PIECES / prefix)
             _sync(self.path / PIECES)
-            _write(self.path, self.path / name, ciphertext)
+            _write_file(self.path, self.path / name, ciphertext)
             _sync(self.path / STATES)
             _sync(self.path)
-            self._expect_present()
+            self._write_expected_markers()
             if is_finished:
                 (self.path / UNFINISHED).unlink(missing_ok=True)
 
     def is_dirty(self) -> bool:
         """Return True if an interrupted run may have left unreferenced blobs."""
-        has_dropped = any(name.endswith(DROPPED) for name in _list(self.path / STATES))
-        return has_dropped or not {DIRTY, UNFINISHED}.isdisjoint(_list(self.path))
+        has_dropped = any(name.endswith(DROPPED) for name in _list_directory(self.path / STATES))
+        return has_dropped or not {DIRTY, UNFINISHED}.isdisjoint(_list_directory(self.path))
 
     def mark_dirty(self) -> None:
         """Make the next run collect garbage, unless `mark_clean` follows."""
-        with _writing(self.path):
+        with _convert_write_errors(self.path):
             (self.path / DIRTY).touch()
-            self._expect_present()
+            self._write_expected_markers()
 
     def mark_clean(self) -> None:
         """Record that there is no garbage to collect."""
-        with _writing(self.path):
+        with _convert_write_errors(self.path):
             for file in (*list_matching(self.path / STATES, f"*{DROPPED}"), self.path / DIRTY):
                 file.unlink(missing_ok=True)
 
@@ -231,7 +231,7 @@ class BackupRepository:
         """Durably delete snapshots and the checkpoint, which must precede deleting their blobs."""
         with suppress(Failure):  # Pruning has to work on a full disk.
             self.mark_dirty()
-        with _writing(self.path):
+        with _convert_write_errors(self.path):
             (self.path / UNFINISHED).unlink(missing_ok=True)
             for time_ms in times:
                 for directory in (EXPECTED, STATES):
@@ -242,7 +242,7 @@ class BackupRepository:
     @contextmanager
     def without_readers(self) -> Iterator[bool]:
         """Try to lock out checks and restores. Yield False if one is already running."""
-        with _writing(self.path), open(self.path / READERS, "ab") as lock:
+        with _convert_write_errors(self.path), open(self.path / READERS, "ab") as lock:
             yield _try_lock(lock.fileno())
 
     def raise_format(self, version: int) -> None:
@@ -250,8 +250,8 @@ class BackupRepository:
         for name, header in _read_headers(self.path).items():
             if header.format < version:
                 new_header = msgspec.structs.replace(header, format=version)
-                _write(self.path, self.path / name, cipher.encode_header(new_header))
-                with _writing(self.path):
+                _write_file(self.path, self.path / name, cipher.encode_header(new_header))
+                with _convert_write_errors(self.path):
                     _sync(self.path)
 
     def damaged_headers(self) -> list[str]:
@@ -260,7 +260,7 @@ class BackupRepository:
 
 
 @contextmanager
-def open_to_read(path: Path, read_passphrase: AskPassphrase) -> Iterator[BackupRepository]:
+def open_to_read(path: Path, read_passphrase: PassphraseReader) -> Iterator[BackupRepository]:
     """Open a backup with a shared lock that blocks pruning."""
     backup_cipher = _unlock(path, read_passphrase)
     # A copy of the backup may lack the lock file and be read-only.
@@ -273,18 +273,18 @@ def open_to_read(path: Path, read_passphrase: AskPassphrase) -> Iterator[BackupR
 
 
 @contextmanager
-def open_to_write(path: Path, read_passphrase: AskPassphrase) -> Iterator[BackupRepository]:
+def open_to_write(path: Path, read_passphrase: PassphraseReader) -> Iterator[BackupRepository]:
     """Open a backup as its only writer, initializing it if the directory is new or empty."""
     if not _has_header(path):
         _require_new_directory(path)
     with _as_only_writer(path):
-        with _writing(path):
-            backup_cipher = _prepare(path, read_passphrase)
+        with _convert_write_errors(path):
+            backup_cipher = _unlock_or_create(path, read_passphrase)
         yield BackupRepository(path, backup_cipher)
 
 
 @contextmanager
-def open_to_prune(path: Path, read_passphrase: AskPassphrase) -> Iterator[BackupRepository]:
+def open_to_prune(path: Path, read_passphrase: PassphraseReader) -> Iterator[BackupRepository]:
     """Open an existing backup as its only writer, without needing free space."""
     backup_cipher = _unlock(path, read_passphrase)
     with _as_only_writer(path):
@@ -294,18 +294,18 @@ def open_to_prune(path: Path, read_passphrase: AskPassphrase) -> Iterator[Backup
 @contextmanager
 def _as_only_writer(path: Path) -> Iterator[None]:
     """Hold the writers' lock, and delete the temporary files of killed runs."""
-    with _writing(path):
+    with _convert_write_errors(path):
         path.mkdir(mode=0o700, exist_ok=True)
         (path / READERS).touch()
         lock = open(path / WRITERS, "ab")  # noqa: SIM115
     with lock:
-        with _writing(path):
+        with _convert_write_errors(path):
             if not _try_lock(lock.fileno()):
                 message = (
                     f"Another `dynamo backup make` or `prune` is using {path}. Try again later."
                 )
-                raise Failure(message, TRY_LATER)
-            for name in _list(path / TEMPORARY):
+                raise Failure(message, EXIT_TEMPFAIL)
+            for name in _list_directory(path / TEMPORARY):
                 if re.fullmatch("[0-9a-f]{16}", name) or is_leftover(name):  # Both naming schemes.
                     (path / TEMPORARY / name).unlink()
         yield
@@ -316,7 +316,7 @@ def _require_new_directory(path: Path) -> None:
     absolute_path = path.resolve()
     if not is_dir(absolute_path.parent):
         raise Failure(
-            f"The directory {path.parent} does not exist. Is its disk mounted?", NOT_THERE
+            f"The directory {path.parent} does not exist. Is its disk mounted?", EXIT_NOT_FOUND
         )
     for mount_point in _list_mount_points(FSTAB) - _list_mount_points(MOUNTS):
         if absolute_path.is_relative_to(mount_point) and not os.path.ismount(mount_point):
@@ -324,14 +324,14 @@ def _require_new_directory(path: Path) -> None:
                 f"The disk for {mount_point} is not mounted. Mount it, or the backup would "
                 "fill another disk."
             )
-            raise Failure(message, NOT_THERE)
-    if foreign_files := set(_list(path)) - _IGNORED_ENTRIES:
+            raise Failure(message, EXIT_NOT_FOUND)
+    if foreign_files := set(_list_directory(path)) - _IGNORED_ENTRIES:
         if PIECES in foreign_files:
-            raise _without_header(path)
+            raise _missing_header_error(path)
         raise Failure(
             f"{path} has other files, such as {min(foreign_files)!r}. "
             "Use an empty or a new directory.",
-            WRONG_USE,
+            EXIT_USAGE,
         )
 
 
@@ -344,18 +344,18 @@ def _list_mount_points(table: Path) -> set[str]:
     return {point.replace("\\040", " ") for point in points if point.startswith("/")}
 
 
-def _prepare(path: Path, read_passphrase: AskPassphrase) -> cipher.BackupCipher:
+def _unlock_or_create(path: Path, read_passphrase: PassphraseReader) -> cipher.BackupCipher:
     """Unlock or initialize a backup, creating any missing directories and header copies."""
     intact_headers = _read_headers(path)
     if _has_header(path):
         backup_cipher = _unlock(path, read_passphrase)
-        header = _read(path / min(intact_headers, default=""))
+        header = _read_file(path / min(intact_headers, default=""))
     else:
         header, backup_cipher = cipher.make_header(read_passphrase(True), secrets.token_bytes)
     (path / TEMPORARY).mkdir(exist_ok=True)
     for name in HEADERS:
         if name not in intact_headers:
-            _write(path, path / name, header)
+            _write_file(path, path / name, header)
     for name in (PIECES, STATES):
         (path / name).mkdir(exist_ok=True)
     _sync(path)
@@ -372,7 +372,7 @@ def _read_headers(path: Path) -> dict[str, cipher.BackupHeader]:
     newer_format = None
     for name in HEADERS:
         try:
-            if (header := cipher.read_header(_read(path / name))) is not None:
+            if (header := cipher.read_header(_read_file(path / name))) is not None:
                 headers[name] = header
         except cipher.NewerFormat as error:
             newer_format = error
@@ -384,19 +384,19 @@ def _read_headers(path: Path) -> dict[str, cipher.BackupHeader]:
     return headers
 
 
-def _unlock(path: Path, read_passphrase: AskPassphrase) -> cipher.BackupCipher:
+def _unlock(path: Path, read_passphrase: PassphraseReader) -> cipher.BackupCipher:
     if not _has_header(path):
-        raise Failure(f"{path} has no backup. Is its disk mounted?", NOT_THERE)
+        raise Failure(f"{path} has no backup. Is its disk mounted?", EXIT_NOT_FOUND)
     header = next(iter(_read_headers(path).values()), None)
     if header is None:
-        raise _without_header(path)
+        raise _missing_header_error(path)
     backup_cipher = cipher.unlock(header, read_passphrase(False), secrets.token_bytes)
     if backup_cipher is None:
-        raise Failure(f"This is not the passphrase of the backup in {path}.", NOT_ALLOWED)
+        raise Failure(f"This is not the passphrase of the backup in {path}.", EXIT_DENIED)
     return backup_cipher
 
 
-def _without_header(path: Path) -> Failure:
+def _missing_header_error(path: Path) -> Failure:
     return Failure(
         f"{path / HEADERS[0]} and its copy are missing, damaged or not readable by this user. The "
         "backup cannot be decrypted without one of them. Recover the file from any copy of the "
@@ -404,7 +404,7 @@ def _without_header(path: Path) -> Failure:
     )
 
 
-def _list(folder: Path) -> list[str]:
+def _list_directory(folder: Path) -> list[str]:
     try:
         return os.listdir(folder)
     except FileNotFoundError:
@@ -414,21 +414,23 @@ def _list(folder: Path) -> list[str]:
 
 
 def _list_times(folder: Path) -> list[int]:
-    return sorted(time_ms for time_ms in map(snapshot_time, _list(folder)) if time_ms is not None)
+    return sorted(
+        time_ms for time_ms in map(snapshot_time, _list_directory(folder)) if time_ms is not None
+    )
 
 
-def _read(file: Path) -> bytes:
+def _read_file(file: Path) -> bytes:
     """Return a file's content, or b"" if it is missing or has an I/O error."""
     try:
         return file.read_bytes()
     except PermissionError:
-        raise Failure(f"This user may not read {file}.", NOT_ALLOWED, ends_all=True) from None
+        raise Failure(f"This user may not read {file}.", EXIT_DENIED, ends_all=True) from None
     except OSError:
         return b""
 
 
-def _write(root: Path, file: Path, data: bytes) -> None:
-    with _writing(root):
+def _write_file(root: Path, file: Path, data: bytes) -> None:
+    with _convert_write_errors(root):
         file.parent.mkdir(exist_ok=True)
         replace_file(file, data, mode=None, temporary_dir=root / TEMPORARY, sync_parent=False)
 
@@ -446,7 +448,7 @@ def _try_lock(fd: int) -> bool:
 
 
 @contextmanager
-def _writing(root: Path) -> Iterator[None]:
+def _convert_write_errors(root: Path) -> Iterator[None]:
     """Convert an `OSError` to a `Failure` that aborts the run."""
     try:
         yield

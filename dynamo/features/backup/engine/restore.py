@@ -11,15 +11,15 @@ from shlex import quote
 import attrs
 from msgspec.structs import replace
 
-from dynamo.client.failure import NOT_ALLOWED, Failure
-from dynamo.client.terminal import Bar
+from dynamo.client.failure import EXIT_DENIED, Failure
+from dynamo.client.terminal import ProgressBar
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.bucket_restore import BucketRestorer
 from dynamo.features.backup.engine.cluster_client import BackupClient
-from dynamo.features.backup.engine.progress import BackupProgress, say
+from dynamo.features.backup.engine.progress import BackupProgress, print_message
 from dynamo.features.backup.engine.restore_access import AccessRestore, warn
-from dynamo.features.backup.engine.snapshots import Snapshots
+from dynamo.features.backup.engine.snapshots import SnapshotBrowser
 from dynamo.features.backup.permissions.settings import with_settings
 from dynamo.features.backup.rules import protocol, restoring
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
@@ -28,10 +28,12 @@ from dynamo.features.backup.rules.snapshots import BucketState
 from dynamo.features.backup.rules.visibility import find_obstacles
 from dynamo.features.lifecycle.rules import LIFECYCLE
 from dynamo.kernel.model.formats.versions import VERSIONING
-from dynamo.text.phrases import format_count, names
+from dynamo.text.phrases import format_count, render_names
 from dynamo.text.timestamps import timestamp
 
-_ACTS = dict(zip(restoring.ACTIVE, ("lifecycle rules", "webhooks", "mirrors"), strict=True))
+_ACTIVE_LABELS = dict(
+    zip(restoring.ACTIVE_DOCUMENTS, ("lifecycle rules", "webhooks", "mirrors"), strict=True)
+)
 _OBSTACLES = {
     "marker": ("hidden", "A newer delete marker hides it."),
     "version": ("hidden", "A newer version is current."),
@@ -61,56 +63,62 @@ class RestoreOptions:
 class RestoreRun:
     """Restores a snapshot into a cluster."""
 
-    link: BackupClient
-    snapshots: Snapshots
+    client: BackupClient
+    snapshots: SnapshotBrowser
     cluster: Catalog
     """The cluster's buckets, access keys and permissions before the restore."""
 
     options: RestoreOptions
     access: AccessRestore = attrs.field(init=False)
     progress: BackupProgress = attrs.field(init=False)
-    _existing: dict[str, SavedBucket] = attrs.field(init=False)
+    _cluster_buckets: dict[str, SavedBucket] = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._existing = {bucket.name: bucket for bucket in self.cluster.buckets}
+        self._cluster_buckets = {bucket.name: bucket for bucket in self.cluster.buckets}
         self.access = AccessRestore(
-            self.link,
+            self.client,
             self.snapshots.history,
             self.cluster,
-            is_whole=not self.options.bucket,
+            is_full_restore=not self.options.bucket,
             is_dry_run=self.options.is_dry_run,
         )
 
     def list_new_buckets(self) -> list[SavedBucket]:
         """Return the buckets that the restore has to create."""
-        return [desired for _, desired in self._choose() if self._find(desired) is None]
+        return [
+            desired for _, desired in self._select_buckets() if self._find_existing(desired) is None
+        ]
 
     def list_empty_conflicts(self) -> list[str]:
         """Return the empty buckets that have the name of a saved one, and must be replaced."""
         return [
             desired.name
             for desired in self.list_new_buckets()
-            if (existing := self._existing.get(desired.name))
-            if next(self.link.list_records(existing, "", None), None) is None
+            if (existing := self._cluster_buckets.get(desired.name))
+            if next(self.client.list_records(existing, "", None), None) is None
         ]
 
     def list_id_collisions(self) -> list[str]:
         """Return the cluster's access keys that would gain access by sharing a saved key's id."""
-        new_states = (state for state, desired in self._choose() if self._find(desired) is None)
+        new_states = (
+            state
+            for state, desired in self._select_buckets()
+            if self._find_existing(desired) is None
+        )
         return sorted(
             {key for state in new_states for key in self.access.list_id_collisions(state.bucket)}
         )
 
     def count_overwritten(self) -> int:
         """Print the files that `--overwrite` would replace, and return their number."""
-        with Bar(self.link.timing, in_bytes=True) as bar:
+        with ProgressBar(self.client.timing, in_bytes=True) as bar:
             self.progress = BackupProgress(bar)
-            for state, desired in self._choose():
-                if (target := self._find(desired)) is not None:
-                    with self._reporting(desired.name):
+            for state, desired in self._select_buckets():
+                if (target := self._find_existing(desired)) is not None:
+                    with self._report_failures(desired.name):
                         _require_compatible(desired, target)
-                        restorer = self._make_sender(state, target)
-                        attrs.evolve(restorer, is_dry_run=True, verifies=False).send()
+                        restorer = self._make_restorer(state, target)
+                        attrs.evolve(restorer, is_dry_run=True, verifies=False).upload_files()
         return self.progress.counts["overwritten"]
 
     def run(self, empty_buckets: Sequence[str]) -> Counter[str]:
@@ -118,14 +126,14 @@ class RestoreRun:
 
         `empty_buckets` lists existing empty buckets to replace with saved ones of the same name.
         """
-        selection = self._choose()
-        repo = self.snapshots.folder
-        with Bar(self.link.timing, in_bytes=True) as bar:
+        selection = self._select_buckets()
+        repo = self.snapshots.repo
+        with ProgressBar(self.client.timing, in_bytes=True) as bar:
             self.progress = self.access.progress = BackupProgress(bar)
-            self.progress.expect(pages.add_up(repo, [state for state, _ in selection]).size)
+            self.progress.expect(pages.sum_totals(repo, [state for state, _ in selection]).size)
             self.access.restore_keys()
             for state, desired in selection:
-                with self._reporting(desired.name):
+                with self._report_failures(desired.name):
                     self._restore_bucket(state, desired, desired.name in empty_buckets)
         if self.progress.counts["made private"]:
             warn(
@@ -135,7 +143,7 @@ class RestoreRun:
         return self.progress.counts
 
     @contextmanager
-    def _reporting(self, name: str) -> Iterator[None]:
+    def _report_failures(self, name: str) -> Iterator[None]:
         """Report the failure of one bucket, so that the others are still restored."""
         self.progress.begin(name)
         try:
@@ -144,24 +152,24 @@ class RestoreRun:
             self.progress.count("buckets", line=f"{name}: Its policy cannot be restored. {error}")
         except Failure as failure:
             is_final = failure.ends_all and failure.code != "no_such_bucket"
-            if is_final or failure.exit_code == NOT_ALLOWED:
+            if is_final or failure.exit_code == EXIT_DENIED:
                 raise
             self.progress.count("buckets", line=f"{name}: {failure.message}")
 
-    def _find(self, bucket: SavedBucket) -> SavedBucket | None:
+    def _find_existing(self, bucket: SavedBucket) -> SavedBucket | None:
         """Return the cluster's bucket with the same name and creation time, or None."""
-        existing = self._existing.get(bucket.name)
+        existing = self._cluster_buckets.get(bucket.name)
         return (
             existing if existing is not None and existing.created_ms == bucket.created_ms else None
         )
 
-    def _choose(self) -> list[tuple[BucketState, SavedBucket]]:
+    def _select_buckets(self) -> list[tuple[BucketState, SavedBucket]]:
         """Return (saved state, destination bucket) for each bucket to restore."""
-        first_key = self.snapshots.chosen.catalog.first_key
+        first_key = self.snapshots.selected.catalog.first_key
         selection = []
-        for state in self.snapshots.chosen.buckets:
+        for state in self.snapshots.selected.buckets:
             if self.options.bucket in ("", state.bucket.name):
-                desired = restoring.renamed(
+                desired = restoring.rename_bucket(
                     state.bucket, self.options.new_name or state.bucket.name
                 )
                 if first_key != self.cluster.first_key:
@@ -169,11 +177,11 @@ class RestoreRun:
                 selection.append((state, desired))
         return selection
 
-    def _make_sender(self, state: BucketState, target: SavedBucket | None) -> BucketRestorer:
+    def _make_restorer(self, state: BucketState, target: SavedBucket | None) -> BucketRestorer:
         options = self.options
-        original = self._find(state.bucket) if options.new_name else None
+        original = self._find_existing(state.bucket) if options.new_name else None
         return BucketRestorer(
-            self.link,
+            self.client,
             self.snapshots,
             self.progress,
             state,
@@ -189,7 +197,7 @@ class RestoreRun:
     def _restore_bucket(self, state: BucketState, desired: SavedBucket, replaces: bool) -> None:
         options = self.options
         counts = self.progress.counts
-        target = None if replaces else self._existing.get(desired.name)
+        target = None if replaces else self._cluster_buckets.get(desired.name)
         if target is not None:
             _require_compatible(desired, target)
         settings, origin = self.access.plan_settings(state.bucket, desired.name, target)
@@ -198,19 +206,19 @@ class RestoreRun:
         desired = with_settings(desired, settings)
         if target is None and not options.is_dry_run:
             request = protocol.BucketToRestore(replace(desired, entries=()), replaces)
-            target = self.link.ask("buckets", request, SavedBucket)
+            target = self.client.send("buckets", request, SavedBucket)
         destination = target or replace(desired, id=b"dry run")
         self.access.restore_bucket(state.bucket, destination, settings, origin)
         is_new = target is None or bool(target.document(restoring.RESTORING))
         if is_new:
             self.access.restore_targets(desired.entries, OfBucket(destination.name, destination.id))
-        elif differing_settings := restoring.other_settings(desired, destination):
-            say(
+        elif differing_settings := restoring.differing_settings(desired, destination):
+            print_message(
                 f"{desired.name} keeps its current settings. "
-                f"These differ: {names(differing_settings)}."
+                f"These differ: {render_names(differing_settings)}."
             )
         counts_before = counts.copy()
-        self._make_sender(state, target).send()
+        self._make_restorer(state, target).upload_files()
         lifecycle = target.document(LIFECYCLE) if target else ""
         if is_new and not options.is_passive:
             lifecycle = lifecycle or desired.document(LIFECYCLE)
@@ -219,18 +227,18 @@ class RestoreRun:
         if target is None or options.is_dry_run:
             return
         restored_count = counts["restored"] - counts_before["restored"]
-        say(f"{desired.name}: {format_count(restored_count, 'file')} restored")
+        print_message(f"{desired.name}: {format_count(restored_count, 'file')} restored")
         if restored_count and target.document(LIFECYCLE):
-            say(f"{desired.name} has lifecycle rules, which may delete old files again.")
+            print_message(f"{desired.name} has lifecycle rules, which may delete old files again.")
         if is_new and counts["failed"] == counts_before["failed"]:
-            self._finish(desired, target)
+            self._finish_bucket(desired, target)
 
     def _check_visibility(
         self, state: BucketState, name: str, target: SavedBucket | None, lifecycle: str
     ) -> None:
         prefix = self.options.prefix
         has_hidden = False
-        listing = self.link.list_records(target, prefix[:-1], None) if target else ()
+        listing = self.client.list_records(target, prefix[:-1], None) if target else ()
         cluster_records = takewhile(lambda record: record.key[: len(prefix)] <= prefix, listing)
         records = self.snapshots.list_records(state.indexes, prefix)
         for key, obstacle in find_obstacles(
@@ -245,17 +253,19 @@ class RestoreRun:
                 path = path.rpartition("/")[0] + "/"
             warn(
                 f"To make the saved versions in {path} current, run: dynamo restore {quote(path)} "
-                f"--as-of {timestamp(self.snapshots.chosen.time_ms)}"
+                f"--as-of {timestamp(self.snapshots.selected.time_ms)}"
             )
 
-    def _finish(self, desired: SavedBucket, target: SavedBucket) -> None:
-        documents = {name: text for name in restoring.ACTIVE if (text := desired.document(name))}
+    def _finish_bucket(self, desired: SavedBucket, target: SavedBucket) -> None:
+        documents = {
+            name: text for name in restoring.ACTIVE_DOCUMENTS if (text := desired.document(name))
+        }
         request = protocol.BucketToFinish(target.name, target.id, documents)
         is_passive = self.options.is_passive
-        self.link.ask("finish", replace(request, documents={}) if is_passive else request)
+        self.client.send("finish", replace(request, documents={}) if is_passive else request)
         if documents:
-            features = names([_ACTS[name] for name in documents])
-            say(
+            features = render_names([_ACTIVE_LABELS[name] for name in documents])
+            print_message(
                 f"{desired.name}: Its {features} "
                 f"{'are left out' if is_passive else 'are now active'}."
             )
@@ -266,7 +276,8 @@ def _require_compatible(desired: SavedBucket, existing: SavedBucket) -> None:
     advice = "It is unchanged. To restore a copy, name the bucket and add --as NAME."
     if existing.created_ms != desired.created_ms:
         raise Failure(f"The cluster has another bucket of this name, with files. {advice}")
-    if missing_settings := restoring.lacking_settings(desired, existing):
+    if missing_settings := restoring.missing_settings(desired, existing):
         raise Failure(
-            f"The saved files need {names(missing_settings)}, which the bucket lacks. {advice}"
+            f"The saved files need {render_names(missing_settings)}, which the bucket lacks. "
+            f"{advice}"
         )

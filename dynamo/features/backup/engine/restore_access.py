@@ -18,10 +18,14 @@ from dynamo.features.access.rules.entries import (
     right_of,
 )
 from dynamo.features.backup.engine.cluster_client import BackupClient
-from dynamo.features.backup.engine.progress import BackupProgress, say
+from dynamo.features.backup.engine.progress import BackupProgress, print_message
 from dynamo.features.backup.permissions import anonymous, settings
 from dynamo.features.backup.permissions.grants import GrantPlan, GrantPlanner, GrantScope
-from dynamo.features.backup.permissions.history import PermissionHistory, PermissionIndex, name_in
+from dynamo.features.backup.permissions.history import (
+    PermissionHistory,
+    PermissionIndex,
+    rebind_entry_name,
+)
 from dynamo.features.backup.permissions.keys import KeyPlan, plan_key, secret_of
 from dynamo.features.backup.permissions.statements import Statement, confine_key
 from dynamo.features.backup.permissions.stored import (
@@ -36,7 +40,7 @@ from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedEnt
 from dynamo.features.backup.rules.protocol import ENTRIES_MAX, EntriesToRestore, OfBucket, Outcome
 from dynamo.features.bootstrap.rules import BOOTSTRAP_PREFIX
 from dynamo.features.identity.rules.trust import IDENTITY_PREFIXES, LOGOUTS_MAX, TRUST_PREFIX
-from dynamo.text.phrases import names, printable
+from dynamo.text.phrases import printable, render_names
 
 _GRANT_OUTCOMES = {
     "removed": "is revoked, because the backup records its revocation.",
@@ -82,26 +86,26 @@ class AccessRestore:
         history: PermissionHistory,
         cluster: Catalog,
         *,
-        is_whole: bool,
+        is_full_restore: bool,
         is_dry_run: bool,
     ) -> None:
-        self._link = client
+        self._client = client
         self._history = history
         self._cluster = PermissionIndex(cluster)
-        self._is_whole = is_whole
+        self._is_full_restore = is_full_restore
         self._is_dry_run = is_dry_run
         self._keys: dict[str, KeyPlan] = {}
         for key_id, key in history.keys.items():
             existing = self._cluster.entries[b""].get(key_entry_name(key_id))
             secret = self._secret_of(existing) if existing else ""
-            self._keys[key_id] = plan_key(key, existing, secret, adds=is_whole)
+            self._keys[key_id] = plan_key(key, existing, secret, may_create=is_full_restore)
         self._grants = GrantPlanner(history, self._cluster, self._keys)
 
     def _secret_of(self, entry: EntryState) -> str:
         return secret_of(entry, (*self._cluster.catalog.sealing_keys, *self._history.sealing_keys))
 
-    def _fail(self, message: str) -> None:
-        say(message)
+    def _report_failure(self, message: str) -> None:
+        print_message(message)
         self.progress.count("permissions")
 
     @property
@@ -109,7 +113,7 @@ class AccessRestore:
         """True if the saved cluster required access keys, and this one does not."""
         permissions = self._cluster.catalog.permissions
         is_open = permissions is not None and not permissions.requires_keys
-        return is_open and self._history.chosen.permissions.requires_keys
+        return is_open and self._history.selected.permissions.requires_keys
 
     def find_newer_copy(self) -> int | None:
         """Return the time of a newer snapshot that an earlier restore saw but this backup lacks."""
@@ -124,7 +128,7 @@ class AccessRestore:
         return [
             key_id
             for key_id, plan in self._keys.items()
-            if plan.status != "present" and plan.result and self._history.keys[key_id].saved
+            if plan.status != "present" and plan.resulting_key and self._history.keys[key_id].saved
             if key_id == bucket.properties.get("owner") or key_id in settings_text
             if not (
                 owner_grant := cluster_entries.get(Right(ALL_BUCKETS, key_id, "owner").entry_name)
@@ -139,13 +143,13 @@ class AccessRestore:
         """
         if not self._is_dry_run:
             for key in self._history.sealing_keys:
-                self._link.ask("entries", EntriesToRestore(sealing_keys=(key,)), list[Outcome])
+                self._client.send("entries", EntriesToRestore(sealing_keys=(key,)), list[Outcome])
             for birth in sorted(self._history.births):
                 if self._cluster.permissions.sources.get(birth, 0) < self._history.until_ms:
                     request = EntriesToRestore(source=(birth, self._history.until_ms))
-                    self._link.ask("entries", request, list[Outcome])
+                    self._client.send("entries", request, list[Outcome])
             self._restore_logouts()
-        self._apply(self._grants.plan_ended_keys())
+        self._apply_changes(self._grants.plan_ended_keys())
         trust = TrustPlanner(self._history, self._cluster, self._keys)
         self._apply_trust(trust.plan_removals())
         grants = list(self._grants.plan(GrantScope(), GrantScope()))
@@ -153,17 +157,17 @@ class AccessRestore:
         self._apply_grants(revocations, "all buckets")
         for key_id, plan in self._keys.items():
             self._restore_key(key_id, plan)
-        if self._is_whole:
+        if self._is_full_restore:
             additions = (grant for grant in grants if grant.outcome not in ("removed", "recorded"))
             self._apply_grants(list(additions), "all buckets")
-            self.restore_targets(self._history.chosen.catalog.entries, None)
+            self.restore_targets(self._history.selected.catalog.entries, None)
             self._apply_trust(trust.plan_additions())
         elif absent_keys := [
             key_id for key_id, plan in self._keys.items() if plan.status == "absent"
         ]:
             warn(
                 f"Only a restore without a bucket name creates the missing keys: "
-                f"{names(absent_keys)}."
+                f"{render_names(absent_keys)}."
             )
         self._retire_tokens()
 
@@ -177,16 +181,16 @@ class AccessRestore:
         ]
         for start in range(0, len(logouts), ENTRIES_MAX):
             request = EntriesToRestore(logouts=tuple(logouts[start : start + ENTRIES_MAX]))
-            if not self._link.ask("entries", request, list[Outcome]):
+            if not self._client.send("entries", request, list[Outcome]):
                 warn("The logouts of `dynamo issuer logout` are not restored before release 0.7.")
                 return
 
     def _restore_key(self, key_id: str, plan: KeyPlan) -> None:
         saved_entry = self._history.keys[key_id].saved
-        existing = plan.held
-        desired = plan.wanted
+        existing = plan.existing
+        desired = plan.desired
         if desired is not None:
-            if not self._apply([EntryChange(desired, existing.stamp if existing else 0)]):
+            if not self._apply_changes([EntryChange(desired, existing.stamp if existing else 0)]):
                 self._keys[key_id] = KeyPlan("conflict", existing)
                 return
             if existing is None or existing.is_deleted:
@@ -197,12 +201,12 @@ class AccessRestore:
             elif changed_fields := self._compare_keys(existing, desired):
                 warn(f"The key {key_id} gets its {changed_fields} from the backup, which is newer.")
         if plan.status == "conflict":
-            (self._fail if self._is_whole else warn)(
+            (self._report_failure if self._is_full_restore else warn)(
                 f"The cluster has its own key {key_id}, and keeps it. Its secret or policy differs "
                 "from the saved one, and may be one that was replaced. If so, correct it with "
                 "`dynamo key rotate` or `dynamo key policy`, and restore again."
             )
-        elif saved_entry is None or not self._is_whole:
+        elif saved_entry is None or not self._is_full_restore:
             return
         elif plan.status == "revoked":
             warn(f"The key {key_id} is not restored, because it was revoked after the snapshot.")
@@ -214,7 +218,9 @@ class AccessRestore:
         old = decode_key(first.content)
         new = decode_key(second.content)
         labels = [label for f, label in _KEY_FIELDS.items() if getattr(old, f) != getattr(new, f)]
-        return names(["secret"] * (self._secret_of(first) != self._secret_of(second)) + labels)
+        return render_names(
+            ["secret"] * (self._secret_of(first) != self._secret_of(second)) + labels
+        )
 
     def _retire_tokens(self) -> None:
         if self._is_dry_run:
@@ -222,19 +228,19 @@ class AccessRestore:
         known_tokens = self._cluster.permissions.former_tokens
         for digest in sorted(self._history.former_tokens.difference(known_tokens)):
             request = EntriesToRestore(former_token=digest)
-            if "differs" in self._link.ask("entries", request, list[Outcome]):
-                self._fail(
+            if "differs" in self._client.send("entries", request, list[Outcome]):
+                self._report_failure(
                     "The cluster uses an admin token that the backup records as replaced. Replace "
                     "it again with `dynamo token rotate`."
                 )
 
-    def _apply(self, changes: Iterable[EntryChange]) -> bool:
+    def _apply_changes(self, changes: Iterable[EntryChange]) -> bool:
         """Send changes to the cluster. Return True if it has accepted all of them."""
         pending_changes = tuple(changes)
         is_accepted = True
         for start in range(0, len(pending_changes), ENTRIES_MAX):
             batch = pending_changes[start : start + ENTRIES_MAX]
-            for change, outcome in zip(batch, self._send(batch), strict=True):
+            for change, outcome in zip(batch, self._send_changes(batch), strict=True):
                 entry = change.wanted
                 if outcome != "differs":
                     stored_entry = replace(entry, restored=entry.stamp)
@@ -243,22 +249,26 @@ class AccessRestore:
                 is_accepted = False
                 right = right_of(entry.name)
                 subject = (
-                    f"A permission of the key {right.key_id}" if right else _name_entry(entry.name)
+                    f"A permission of the key {right.key_id}"
+                    if right
+                    else _describe_entry(entry.name)
                 )
                 reason = "It changed during the restore. Run the command again."
                 if self._cluster.catalog.permissions is None:
                     reason = (
                         "It was revoked in the cluster, or needs release 0.5 or later on the node."
                     )
-                self._fail(f"{subject} could not be updated. {reason}")
+                self._report_failure(f"{subject} could not be updated. {reason}")
         return is_accepted
 
-    def _send(self, changes: tuple[EntryChange, ...]) -> Iterator[Outcome]:
+    def _send_changes(self, changes: tuple[EntryChange, ...]) -> Iterator[Outcome]:
         if self._is_dry_run:
             for _ in changes:
                 yield "restored"
         elif self._cluster.catalog.permissions is not None:
-            yield from self._link.ask("entries", EntriesToRestore(changes=changes), list[Outcome])
+            yield from self._client.send(
+                "entries", EntriesToRestore(changes=changes), list[Outcome]
+            )
         else:
             yield from map(self._send_to_old_node, changes)
 
@@ -276,15 +286,17 @@ class AccessRestore:
             return "differs"
         if desired.content and decode_key(desired.content).policy:
             return "differs"
-        entry = SavedEntry(name_in(desired.name, desired.bucket_id), desired.content)
-        outcome: Outcome = self._link.ask("entries", EntriesToRestore((entry,)), list[Outcome])[0]
+        entry = SavedEntry(rebind_entry_name(desired.name, desired.bucket_id), desired.content)
+        outcome: Outcome = self._client.send("entries", EntriesToRestore((entry,)), list[Outcome])[
+            0
+        ]
         return outcome
 
     def _apply_grants(self, plans: Sequence[GrantPlan], scope: str) -> None:
         conflicting_keys = {
             key_id for key_id, key in self._keys.items() if key.status == "conflict"
         }
-        self._apply(
+        self._apply_changes(
             plan.change
             for plan in plans
             if plan.change
@@ -293,7 +305,7 @@ class AccessRestore:
         for plan in plans:
             if message := _GRANT_OUTCOMES.get(plan.outcome):
                 right = plan.right
-                report = self._fail if plan.outcome == "conflict" else warn
+                report = self._report_failure if plan.outcome == "conflict" else warn
                 location = f"{scope}/{right.prefix}" if right.prefix else scope
                 report(
                     f"The {right.right} permission of key {right.key_id} in {location} {message}"
@@ -302,18 +314,20 @@ class AccessRestore:
     def _apply_trust(self, plans: Iterable[TrustPlan]) -> None:
         for name, outcome, change in plans:
             try:
-                if change is not None and not self._apply([change]):
+                if change is not None and not self._apply_changes([change]):
                     continue
                 if outcome == "added":
                     self.progress.count("rules" if name.startswith(TRUST_PREFIX) else "issuers")
                 elif outcome in _TRUST_OUTCOMES:
-                    warn(f"{_name_entry(name)} {_TRUST_OUTCOMES[outcome]}")
+                    warn(f"{_describe_entry(name)} {_TRUST_OUTCOMES[outcome]}")
             except Failure as error:
                 if error.code not in ("bad_body", "not_implemented") or outcome == "removed":
                     raise
                 # An older cluster must still get its files.
                 if change is not None and not change.wanted.is_deleted:
-                    self._fail(f"{_name_entry(name)} needs release 0.6 or later on all nodes.")
+                    self._report_failure(
+                        f"{_describe_entry(name)} needs release 0.6 or later on all nodes."
+                    )
 
     def restore_targets(self, entries: Iterable[SavedEntry], bucket: OfBucket | None) -> None:
         """Restore the entries that have no planner, such as webhooks and remotes."""
@@ -322,16 +336,18 @@ class AccessRestore:
             name = entry.name
             if key_id_of(name) or right_of(name) or name.startswith(IDENTITY_PREFIXES):
                 continue
-            saved_entry = history.chosen.entries[b""].get(name)
+            saved_entry = history.selected.entries[b""].get(name)
             revoked_at = max(history.revoked[""][name], self._cluster.revoked[""][name])
             if saved_entry is not None and saved_entry.made <= revoked_at:
-                warn(f"{_name_entry(name)} is not restored, because it was deleted since.")
+                warn(f"{_describe_entry(name)} is not restored, because it was deleted since.")
             elif not self._is_dry_run:
                 latest_entry = SavedEntry(name, history.targets.get(name, entry).content)
                 request = EntriesToRestore((latest_entry,), of=bucket)
-                differs = "differs" in self._link.ask("entries", request, list[Outcome])
+                differs = "differs" in self._client.send("entries", request, list[Outcome])
                 if (differs or latest_entry != entry) and not name.startswith(BOOTSTRAP_PREFIX):
-                    warn(f"{_name_entry(name)} keeps a change that was made after the snapshot.")
+                    warn(
+                        f"{_describe_entry(name)} keeps a change that was made after the snapshot."
+                    )
 
     def plan_settings(
         self, saved: SavedBucket, name: str, target: SavedBucket | None
@@ -342,14 +358,14 @@ class AccessRestore:
         """
         target_id = target and target.id
         cluster = self._cluster
-        snapshot = self._history.chosen
-        if saved.id == target_id and cluster.is_of(snapshot.catalog.births):
+        snapshot = self._history.selected
+        if saved.id == target_id and cluster.is_from_cluster(snapshot.catalog.births):
             return settings.settings_of(saved), AccessOrigin()
         revisions = [
             access
             for (births, _), access in self._history.settings[saved.name].items()
             if access.created_ms == saved.created_ms
-            if not (access.id == target_id and cluster.is_of(births))
+            if not (access.id == target_id and cluster.is_from_cluster(births))
         ]
         cluster_settings = [
             access.settings
@@ -369,7 +385,11 @@ class AccessRestore:
         )
         for difference in _compare_settings(settings.settings_of(saved), desired):
             warn(f"Access to {saved.name} was restricted after the snapshot: {difference}")
-        if not cluster_settings and target is None and cluster.is_of(snapshot.catalog.births):
+        if (
+            not cluster_settings
+            and target is None
+            and cluster.is_from_cluster(snapshot.catalog.births)
+        ):
             warn(
                 f"The cluster no longer has the last access settings of {saved.name}. If they were "
                 "restricted after the last backup, restrict them again."
@@ -442,7 +462,7 @@ class AccessRestore:
         if change is not None:
             if not self._is_dry_run:
                 request = EntriesToRestore(of=OfBucket(name, target.id), access=change)
-                self._link.ask("entries", request, list[Outcome])
+                self._client.send("entries", request, list[Outcome])
             for difference in _compare_settings(current_settings, change.wanted):
                 warn(f"{name} gets newer access settings: {difference}")
             current_settings = change.wanted
@@ -463,7 +483,7 @@ class AccessRestore:
         if existing is None:
             self._check_owner(target)
             if is_copy:
-                say(f"{name} gets the permissions, policy and ACLs of {saved.name}.")
+                print_message(f"{name} gets the permissions, policy and ACLs of {saved.name}.")
 
     def _check_owner(self, bucket: SavedBucket) -> None:
         owner = bucket.properties.get("owner", "")
@@ -487,7 +507,7 @@ class AccessRestore:
         return sorted(key_ids - {k for k, plan in self._keys.items() if plan.status == "present"})
 
 
-def _name_entry(name: str) -> str:
+def _describe_entry(name: str) -> str:
     entry_type, _, entry_id = name[1:].partition("/")
     return f"The {'trust rule' if name.startswith(TRUST_PREFIX) else entry_type} {entry_id}"
 

@@ -21,7 +21,7 @@ def find_unreadable(
         batch = records[start : start + RECORDS_MAX]
         request = RecordsWanted(bucket.name, bucket.id, [(r.key, r.version_id) for r in batch])
         for saved, existing in zip(
-            batch, client.ask("records", request, list[SavedRecord]), strict=True
+            batch, client.send("records", request, list[SavedRecord]), strict=True
         ):
             unreadable = [
                 v

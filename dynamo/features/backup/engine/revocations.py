@@ -8,7 +8,7 @@ from math import inf
 import msgspec
 from msgspec.structs import replace
 
-from dynamo.client.failure import TRY_LATER, Failure
+from dynamo.client.failure import EXIT_TEMPFAIL, Failure
 from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.repository import BackupRepository
 from dynamo.features.backup.permissions.stored import Permissions
@@ -26,12 +26,12 @@ def save_segments(
     pieces = {
         segment.digest: segment.piece
         for segment in (base.segments if base and catalog.segments else ())
-        if segment.piece and repo.has(segment.piece)
+        if segment.piece and repo.has_blob(segment.piece)
     }
 
     def store_segment(segment: RevocationSegment) -> None:
         repo.raise_format(SEGMENTED_FORMAT)
-        pieces[segment.digest] = repo.put(segment.content)
+        pieces[segment.digest] = repo.put_blob(segment.content)
 
     catalog = _fetch_missing(client, catalog, pieces, store_segment)
     segments = (
@@ -41,7 +41,7 @@ def save_segments(
     return replace(catalog, segments=tuple(segments))
 
 
-def read_whole_catalog(client: BackupClient) -> Catalog:
+def read_full_catalog(client: BackupClient) -> Catalog:
     """Fetch the cluster's catalog with all revocations."""
     contents: dict[int, bytes] = {}
 
@@ -91,7 +91,7 @@ def _fetch_missing(
             raise Failure(
                 "Keys and buckets are being deleted faster than their revocations can be read. "
                 "Run the command again.",
-                TRY_LATER,
+                EXIT_TEMPFAIL,
             )
         catalog = client.read_catalog(frozenset(known_digests))
         for segment in catalog.segments:

@@ -10,7 +10,7 @@ from functools import lru_cache, partial
 from msgspec.structs import replace
 
 from dynamo.features.backup.engine import pages, revocations
-from dynamo.features.backup.engine.progress import name_time
+from dynamo.features.backup.engine.progress import format_snapshot_time
 from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
 from dynamo.features.backup.permissions.history import PermissionHistory, PermissionIndex
 from dynamo.features.backup.rules.manifest import (
@@ -28,75 +28,75 @@ _CACHED_PAGES = 32
 _COMPARED_MAX = 1_000_000
 
 
-class Snapshots:
+class SnapshotBrowser:
     """The snapshot being restored, with lookups in all other snapshots."""
 
     def __init__(self, repo: BackupRepository, selected: BackupState, now: float) -> None:
-        self.folder = repo
-        self.chosen = selected
+        self.repo = repo
+        self.selected = selected
         self._now = now
-        self.unreadable: list[int] = []
+        self.damaged_times: list[int] = []
         """The times of the damaged snapshots, from the chosen one on."""
-        self._added: Container[StoredPiece] = ()
+        self._added_segments: Container[StoredPiece] = ()
         """The revocation segments of the snapshot that was last added to `history`."""
-        self.history = PermissionHistory(self._index(selected))
+        self.history = PermissionHistory(self._index_permissions(selected))
         self._buckets = defaultdict[str, dict[int, tuple[int, Indexes]]](dict)
         """Creation time and indexes of each bucket, by bucket name and snapshot time."""
         self._read_page = lru_cache(_CACHED_PAGES)(partial(pages.read_page, repo))
         times = repo.list_snapshots()
         for time_ms in times:
-            self._add(time_ms)
+            self._add_snapshot(time_ms)
         # An interrupted backup has read the permissions too, but its buckets may be outdated.
         snapshot = repo.read_unfinished()
         if snapshot is not None and snapshot.time_ms > times[-1]:
-            self._add_permissions(snapshot, self._index(snapshot))
+            self._add_permissions(snapshot, self._index_permissions(snapshot))
 
-    def _add(self, time_ms: int) -> None:
-        if time_ms == self.chosen.time_ms:
-            self._add_permissions(self.chosen, self.history.chosen)
+    def _add_snapshot(self, time_ms: int) -> None:
+        if time_ms == self.selected.time_ms:
+            self._add_permissions(self.selected, self.history.selected)
             return
         try:
-            snapshot = self.folder.read_snapshot(time_ms)
+            snapshot = self.repo.read_snapshot(time_ms)
         except BackupFileDamaged:
-            if time_ms > self.chosen.time_ms:
-                self.unreadable.append(time_ms)
+            if time_ms > self.selected.time_ms:
+                self.damaged_times.append(time_ms)
             return
-        self._add_permissions(snapshot, self._index(snapshot))
+        self._add_permissions(snapshot, self._index_permissions(snapshot))
         for state in snapshot.buckets:
             self._buckets[state.bucket.name][time_ms] = state.bucket.created_ms, state.indexes
 
     def _add_permissions(self, snapshot: BackupState, index: PermissionIndex) -> None:
         self.history.add(index, snapshot.time_ms)
-        self._added = set(revocations.list_pieces(snapshot.catalog))
+        self._added_segments = set(revocations.list_pieces(snapshot.catalog))
 
-    def _index(self, snapshot: BackupState) -> PermissionIndex:
+    def _index_permissions(self, snapshot: BackupState) -> PermissionIndex:
         """Index a snapshot's permissions, without the segments of the previous one."""
         contents = []
         for piece in revocations.list_pieces(snapshot.catalog):
             try:
-                if piece not in self._added:
-                    contents.append(self.folder.get(piece))
+                if piece not in self._added_segments:
+                    contents.append(self.repo.get_blob(piece))
             except BackupFileDamaged:
                 if (
-                    snapshot.time_ms >= self.chosen.time_ms
-                    and snapshot.time_ms not in self.unreadable
+                    snapshot.time_ms >= self.selected.time_ms
+                    and snapshot.time_ms not in self.damaged_times
                 ):
-                    self.unreadable.append(snapshot.time_ms)
+                    self.damaged_times.append(snapshot.time_ms)
         catalog = replace(
             snapshot.catalog, buckets=tuple(state.bucket for state in snapshot.buckets)
         )
         return PermissionIndex(revocations.join_segments(catalog, contents))
 
-    def name(self, time_ms: int) -> str:
+    def format_time(self, time_ms: int) -> str:
         """Format a snapshot time in a form that `--as-of` accepts."""
-        return name_time(time_ms, self._now)
+        return format_snapshot_time(time_ms, self._now)
 
     def _list_pages(
         self, indexes: Indexes, first_key: str, last_prefix: str
     ) -> Iterator[tuple[str, PageEntry]]:
         """Yield the pages that overlap the range from `first_key` through `last_prefix`."""
-        intact_indexes = pages.split_indexes(self.folder, indexes)[0]
-        for after, page in pages.list_pages(self.folder, intact_indexes):
+        intact_indexes = pages.split_indexes(self.repo, indexes)[0]
+        for after, page in pages.list_pages(self.repo, intact_indexes):
             if after[: len(last_prefix)] > last_prefix:
                 return
             if page.last >= first_key:
@@ -114,7 +114,7 @@ class Snapshots:
         """For these sorted records, return the latest metadata of each ETag in later snapshots."""
         versions_by_name = {record.name: dict[str, SavedVersion]() for record in records}
         for time_ms, (created_ms, indexes) in self._buckets[bucket.name].items():
-            if time_ms < self.chosen.time_ms or created_ms != bucket.created_ms:
+            if time_ms < self.selected.time_ms or created_ms != bucket.created_ms:
                 continue
             for after, page in self._list_pages(indexes, records[0].name, records[-1].name):
                 with suppress(BackupFileDamaged):
@@ -123,31 +123,31 @@ class Snapshots:
                             versions_by_name[record.name] |= {v.etag: v for v in record.versions}
         return {name: list(versions.values()) for name, versions in versions_by_name.items()}
 
-    def _nearest_first(self, bucket: str) -> Iterable[tuple[int, Indexes]]:
+    def _list_nearest_first(self, bucket: str) -> Iterable[tuple[int, Indexes]]:
         candidates = ((time_ms, indexes) for time_ms, (_, indexes) in self._buckets[bucket].items())
-        return sorted(candidates, key=lambda candidate: abs(candidate[0] - self.chosen.time_ms))
+        return sorted(candidates, key=lambda candidate: abs(candidate[0] - self.selected.time_ms))
 
-    def advise_on(self, bucket: str, name: str) -> str:
+    def advise_on_record(self, bucket: str, name: str) -> str:
         """Return a sentence that says which other snapshot has a record."""
-        for time_ms, indexes in self._nearest_first(bucket):
+        for time_ms, indexes in self._list_nearest_first(bucket):
             record = next(self.list_records(indexes, name), None)
             if record is None or record.name != name or not record.versions:
                 continue
-            if all(map(self.folder.has, blobs_of([record]))):
-                return f"Another snapshot has a copy: use --as-of '{self.name(time_ms)}'."
+            if all(map(self.repo.has_blob, blobs_of([record]))):
+                return f"Another snapshot has a copy: use --as-of '{self.format_time(time_ms)}'."
         return "No other snapshot has a copy."
 
     def advise_on_list(self, bucket: str, first_key: str = "", last_prefix: str = "") -> str:
         """Return a sentence that says which other snapshot lists the files in a range."""
-        for time_ms, indexes in self._nearest_first(bucket):
-            if pages.split_indexes(self.folder, indexes)[1]:
+        for time_ms, indexes in self._list_nearest_first(bucket):
+            if pages.split_indexes(self.repo, indexes)[1]:
                 continue
             page_presence = {
-                self.folder.has(page.piece)
+                self.repo.has_blob(page.piece)
                 for _, page in self._list_pages(indexes, first_key, last_prefix)
             }
             if page_presence == {True}:
-                return f"Another snapshot lists these files: use --as-of '{self.name(time_ms)}'."
+                return f"Another snapshot lists these files: use --as-of '{self.format_time(time_ms)}'."
         return "No other snapshot lists them."
 
     def _list_files(self, indexes: Indexes, prefix: str) -> Iterator[str]:
@@ -160,7 +160,7 @@ class Snapshots:
 
     def find_files(self, bucket: str, prefix: str) -> int | None:
         """Return the time of the nearest other snapshot with current files under this prefix."""
-        candidates = self._nearest_first(bucket)
+        candidates = self._list_nearest_first(bucket)
         return next(
             (time_ms for time_ms, indexes in candidates if self.has_files(indexes, prefix)), None
         )
@@ -177,7 +177,7 @@ class Snapshots:
         seen_indexes = {state.indexes}
         for time_ms, (_, indexes) in reversed(self._buckets[state.bucket.name].items()):
             if (
-                time_ms > self.chosen.time_ms
+                time_ms > self.selected.time_ms
                 or indexes in seen_indexes
                 or key_count > _COMPARED_MAX
             ):
@@ -199,7 +199,7 @@ class Snapshots:
 
     def list_earlier_buckets(self) -> list[str]:
         """Return the names of the buckets in earlier snapshots."""
-        selected_ms = self.chosen.time_ms
+        selected_ms = self.selected.time_ms
         return [
             name for name, times in self._buckets.items() if any(t < selected_ms for t in times)
         ]

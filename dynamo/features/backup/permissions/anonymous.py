@@ -53,7 +53,7 @@ def _without_anonymous(statement: Statement, bucket: str) -> Statement | None:
     text = write_statements([statement])
     parsed = bucket_policy.parse_policy(text, bucket).statements[0]
     principals = parsed.principals
-    if not principals.has(EVERYBODY in principals.items):
+    if not principals.selects(EVERYBODY in principals.items):
         return statement
     conditions = statement.get("Condition") or {}
     if (

@@ -48,7 +48,7 @@ class GrantPlanner:
         """Yield the decisions for a saved bucket that is restored into `target`."""
         revocations = self.history.revoked[source.name] | self.history.revoked[target.name]
         revocations |= self.cluster.revoked[source.name] | self.cluster.revoked[target.name]
-        entries = self.history.chosen.entries[source.id]
+        entries = self.history.selected.entries[source.id]
         saved_grants = {name: entry for name, entry in entries.items() if not entry.is_deleted}
         for name in sorted({*saved_grants, *revocations}):
             right = right_of(name)
@@ -91,15 +91,19 @@ class GrantPlanner:
 
     def _is_saved_key(self, key_id: str) -> bool:
         key = self.keys[key_id]
-        return key.held is None or key.is_adopted or self.history.keys[key_id].is_related(key.held)
+        return (
+            key.existing is None
+            or key.is_adopted
+            or self.history.keys[key_id].is_related(key.existing)
+        )
 
     def plan_ended_keys(self) -> Iterator[EntryChange]:
         """Yield the revocations of all grants whose key the restore revokes or replaces."""
         for entry in self.cluster.permissions.entries:
             right = None if entry.is_deleted else right_of(entry.name)
             key = self.keys.get(right.key_id) if right else None
-            if key is not None and key.wanted is not None and key.ends_held:
-                yield EntryChange(tombstone(entry, key.wanted.revoked), entry.stamp)
+            if key is not None and key.desired is not None and key.ends_existing:
+                yield EntryChange(tombstone(entry, key.desired.revoked), entry.stamp)
 
 
 def tombstone(entry: EntryState, stamp: int) -> EntryState:

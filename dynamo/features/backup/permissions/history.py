@@ -28,7 +28,7 @@ TRACKED = (ACCESS_KEY_PREFIX, PERMISSION_PREFIX, REMOTE_PREFIX, WEBHOOK_PREFIX, 
 """Name prefixes of the bucket table entries that grant access to files."""
 
 
-def name_in(name: str, bucket_id: bytes) -> str:
+def rebind_entry_name(name: str, bucket_id: bytes) -> str:
     """Rewrite a grant's entry name for another bucket id. Return other entry names unchanged."""
     right = right_of(name)
     return name if right is None else replace(right, bucket_id=bucket_id).entry_name
@@ -51,7 +51,7 @@ class PermissionIndex:
             if entry.revoked > self.revoked[entry.bucket][entry.name]:
                 self.revoked[entry.bucket][entry.name] = entry.revoked
 
-    def is_of(self, births: tuple[int, ...]) -> bool:
+    def is_from_cluster(self, births: tuple[int, ...]) -> bool:
         """Return True if this index belongs to the cluster with these lineage ids."""
         return not set(self.catalog.births).isdisjoint(births)
 
@@ -69,7 +69,7 @@ def _infer_permissions(catalog: Catalog) -> Permissions:
     entries = tuple(
         replace(
             template,
-            name=name_in(entry.name, b""),
+            name=rebind_entry_name(entry.name, b""),
             bucket=names[bucket_id],
             bucket_id=bucket_id,
             content=entry.content,
@@ -90,7 +90,7 @@ def _infer_permissions(catalog: Catalog) -> Permissions:
 class PermissionHistory:
     """The permissions of the snapshot being restored, and changes recorded by other snapshots."""
 
-    chosen: PermissionIndex
+    selected: PermissionIndex
     keys: defaultdict[str, KeyHistory] = attrs.Factory(lambda: defaultdict(KeyHistory))
     revoked: defaultdict[str, Counter[str]] = attrs.Factory(lambda: defaultdict(Counter))
     """Latest revocation timestamps, by bucket name and entry name."""
@@ -114,11 +114,11 @@ class PermissionHistory:
     sealing_keys: dict[bytes, None] = attrs.Factory(dict)
     """The cluster encryption keys needed by the chosen and later snapshots."""
 
-    _last: PermissionIndex | None = None
-    _has_chosen: bool = False
+    _previous: PermissionIndex | None = None
+    _has_selected: bool = False
 
     def add(self, snapshot: PermissionIndex, time_ms: int) -> None:
-        """Add the next snapshot. Call this for all of them, `chosen` included, oldest first."""
+        """Add the next snapshot. Call this for all of them, `selected` included, oldest first."""
         self._infer_revocations(snapshot)
         for bucket, stamps in snapshot.revoked.items():
             self.revoked[bucket] |= stamps
@@ -127,13 +127,13 @@ class PermissionHistory:
         self.births.update(snapshot.catalog.births)
         self.until_ms = time_ms
         self._add_entries(snapshot)
-        if snapshot is self.chosen:
-            self._choose()
-        if self._has_chosen:
+        if snapshot is self.selected:
+            self._pin_selected()
+        if self._has_selected:
             self.sealing_keys |= dict.fromkeys(snapshot.catalog.sealing_keys)
             for access in snapshot.buckets.values():
                 self.settings[access.name][snapshot.catalog.births, access.id] = access
-        self._last = snapshot
+        self._previous = snapshot
 
     def _add_entries(self, snapshot: PermissionIndex) -> None:
         catalog = snapshot.catalog
@@ -148,29 +148,31 @@ class PermissionHistory:
                 if secret := open_secret(key_id, saved_entry.content, catalog.sealing_keys):
                     self.keys[key_id].secrets.add(secret)
 
-    def _choose(self) -> None:
+    def _pin_selected(self) -> None:
         """Ensure that earlier revocations cannot affect the selected snapshot through clock
         skew."""
-        self._has_chosen = True
-        for entry in self.chosen.live_entries():
+        self._has_selected = True
+        for entry in self.selected.live_entries():
             if self.revoked[entry.bucket][entry.name] >= entry.made:
                 self.revoked[entry.bucket][entry.name] = entry.made - 1
             if key_id := key_id_of(entry.name):
-                self.keys[key_id].choose(entry, secret_of(entry, self.chosen.catalog.sealing_keys))
+                self.keys[key_id].select_revision(
+                    entry, secret_of(entry, self.selected.catalog.sealing_keys)
+                )
 
     def _infer_revocations(self, snapshot: PermissionIndex) -> None:
         """Treat entries that disappear in a release 0.4 snapshot as revoked."""
-        previous = self._last
+        previous = self._previous
         if (
             previous is None
             or snapshot.catalog.permissions
-            or not previous.is_of(snapshot.catalog.births)
+            or not previous.is_from_cluster(snapshot.catalog.births)
         ):
             return
         for entry in previous.live_entries():
             if entry.name in snapshot.entries[entry.bucket_id]:
                 continue
             if key_id := key_id_of(entry.name):
-                self.keys[key_id].revoked = max(self.keys[key_id].revoked, entry.stamp)
+                self.keys[key_id].revoked_at = max(self.keys[key_id].revoked_at, entry.stamp)
             elif not entry.bucket or entry.bucket_id in snapshot.buckets:
                 self.revoked[entry.bucket][entry.name] = entry.stamp

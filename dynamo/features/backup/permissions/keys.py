@@ -38,40 +38,40 @@ class KeyHistory:
 
     latest: EntryState | None = None
     latest_secret: str = attrs.field(default="", repr=False)
-    revoked: int = 0
+    revoked_at: int = 0
     births: set[int] = attrs.Factory(set)
     """Lineage ids of the clusters in which this access key was created."""
 
     secrets: set[str] = attrs.field(factory=set, repr=False)
     contents: set[bytes] = attrs.Factory(set)
-    later: dict[tuple[int, ...], EntryState] = attrs.Factory(dict)
+    later_revisions: dict[tuple[int, ...], EntryState] = attrs.Factory(dict)
     """The access key's latest revision in each cluster, from snapshots after the selected one."""
 
     def add(self, entry: EntryState, secret: str, cluster: tuple[int, ...]) -> None:
         """Add the key's state from the next snapshot."""
         is_related = self.is_related(entry)
-        self.later[cluster] = entry
+        self.later_revisions[cluster] = entry
         if not is_related and not entry.revoked and secret in self.secrets:
             return  # A new cluster was configured with a known secret, which may be outdated.
         if not is_related and self.latest is not None:
-            self.revoked = max(self.revoked, entry.made - 1)
+            self.revoked_at = max(self.revoked_at, entry.made - 1)
         if self.latest is None or entry.is_local or entry.stamp > self.latest.stamp:
             self.latest = entry
             self.latest_secret = secret
-        self.revoked = max(self.revoked, entry.revoked)
+        self.revoked_at = max(self.revoked_at, entry.revoked)
         self.births.update(entry.births)
         self.contents.add(entry.content)
         self.secrets.update(filter(None, [secret]))
 
-    def choose(self, entry: EntryState, secret: str) -> None:
+    def select_revision(self, entry: EntryState, secret: str) -> None:
         """Record this revision of the access key as the one in the snapshot being restored."""
         self.saved = entry
         self.latest = entry
         self.latest_secret = secret
-        self.revoked = min(self.revoked, entry.made - 1)
+        self.revoked_at = min(self.revoked_at, entry.made - 1)
         self.births.update(entry.births)
         self.contents.add(entry.content)
-        self.later.clear()
+        self.later_revisions.clear()
 
     def is_related(self, entry: EntryState) -> bool:
         """Return True if an entry is a revision of this key, not another key with the same id."""
@@ -83,41 +83,41 @@ class KeyPlan:
     """The planned action for one access key id."""
 
     status: KeyStatus
-    held: EntryState | None
+    existing: EntryState | None
     """The entry in the cluster before the restore."""
 
-    wanted: EntryState | None = None
+    desired: EntryState | None = None
     """The entry to store, if any."""
 
     is_adopted: bool = False
     """True if the cluster's key was created independently, but its secret occurs in the backup."""
 
     @property
-    def result(self) -> StoredKey | None:
+    def resulting_key(self) -> StoredKey | None:
         """The access key as it will be after the restore, or None if absent or revoked."""
-        entry = self.wanted or self.held
+        entry = self.desired or self.existing
         return None if entry is None or entry.is_deleted else decode_key(entry.content)
 
     @property
-    def ends_held(self) -> bool:
+    def ends_existing(self) -> bool:
         """True if the restore revokes the cluster's key, or replaces it with a successor."""
-        if self.held is None or self.wanted is None:
+        if self.existing is None or self.desired is None:
             return False
-        return self.wanted.is_deleted or self.held.made <= self.wanted.revoked
+        return self.desired.is_deleted or self.existing.made <= self.desired.revoked
 
 
 def plan_key(
-    history: KeyHistory, existing: EntryState | None, secret: str, *, adds: bool
+    history: KeyHistory, existing: EntryState | None, secret: str, *, may_create: bool
 ) -> KeyPlan:
     """Plan the restore of an access key, given the cluster's entry `existing` and its `secret`.
 
-    A missing key is created only if `adds` is set.
+    A missing key is created only if `may_create` is set.
     """
     saved = history.saved
     latest = history.latest
     if latest is None or (existing is not None and existing.is_deleted and existing.is_local):
         return KeyPlan("revoked", existing)
-    revoked_at = max(history.revoked, existing.revoked if existing else 0)
+    revoked_at = max(history.revoked_at, existing.revoked if existing else 0)
     valid_entry = saved if saved is not None and saved.made > revoked_at else None
     if existing is not None and not existing.is_deleted:
         if history.is_related(existing):
@@ -128,15 +128,20 @@ def plan_key(
         elif not latest.is_deleted and latest.made > revoked_at:
             key = decode_key(existing.content)
             limits = [existing] if key.policy or key.expires_ms or key.is_disabled else []
-            desired = _combine(
-                valid_entry or existing, latest, [*history.later.values(), *limits], revoked_at
+            desired = _combine_revisions(
+                valid_entry or existing,
+                latest,
+                [*history.later_revisions.values(), *limits],
+                revoked_at,
             )
             return KeyPlan(
                 "present" if valid_entry else "revoked", existing, desired, is_adopted=True
             )
-    if valid_entry is not None and adds:
+    if valid_entry is not None and may_create:
         return KeyPlan(
-            "present", existing, _combine(valid_entry, latest, history.later.values(), revoked_at)
+            "present",
+            existing,
+            _combine_revisions(valid_entry, latest, history.later_revisions.values(), revoked_at),
         )
     is_known = revoked_at <= (existing.revoked if existing else 0)
     tombstone = replace(latest, is_deleted=True, stamp=revoked_at, revoked=revoked_at)
@@ -163,26 +168,28 @@ def _plan_update(
         has_missed = latest.stamp > (existing.restored + 1 if has_forked else existing.stamp)
         key = decode_key(existing.content)
         is_replaced = secret in history.secrets and secret != history.latest_secret
-        is_wider = is_replaced or _restrict(key, decode_key(latest.content)) != key
+        is_wider = is_replaced or _restrict_key(key, decode_key(latest.content)) != key
         return KeyPlan("conflict" if has_missed and is_wider else status, existing)
-    desired = _combine(valid_entry or existing, latest, history.later.values(), revoked_at)
+    desired = _combine_revisions(
+        valid_entry or existing, latest, history.later_revisions.values(), revoked_at
+    )
     return KeyPlan(status, existing, desired if desired.stamp > existing.stamp else None)
 
 
-def _combine(
+def _combine_revisions(
     base: EntryState, latest: EntryState, revisions: Iterable[EntryState], revoked_at: int
 ) -> EntryState:
     """Return an access key with its latest secret and the restrictions of all given revisions."""
     latest_key = decode_key(latest.content)
     limits = (decode_key(entry.content) for entry in (base, *revisions) if entry.made > revoked_at)
-    key = reduce(_restrict, limits, latest_key)
+    key = reduce(_restrict_key, limits, latest_key)
     if key == latest_key:
         return replace(latest, revoked=revoked_at)
     # The lower timestamp lets a later restore of the newest snapshot take effect.
     return replace(latest, content=encode_key(key), stamp=latest.stamp - 1, revoked=revoked_at)
 
 
-def _restrict(key: StoredKey, limit: StoredKey) -> StoredKey:
+def _restrict_key(key: StoredKey, limit: StoredKey) -> StoredKey:
     expiries = [revision.expires_ms for revision in (key, limit) if revision.expires_ms is not None]
     return replace(
         key,

@@ -105,7 +105,7 @@ def rename_settings(
     """Rewrite settings for a new bucket name, adding policy statements. Raises `PolicyError`."""
     saved_statements = statements.read_statements(settings.get(POLICY, ""))
     renamed_statements = [
-        statements.rename(statement, old_name, new_name) for statement in saved_statements
+        statements.rename_resources(statement, old_name, new_name) for statement in saved_statements
     ]
     return without_empty(
         {**settings, POLICY: write_policy(new_name, renamed_statements + extra_statements)}

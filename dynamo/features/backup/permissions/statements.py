@@ -64,20 +64,26 @@ def intersect(first: list[Statement], second: list[Statement]) -> list[Statement
         if is_deny(statement) or statement in second:
             statements.append(statement)
         else:
-            statements += filter(None, (_overlap(statement, candidate) for candidate in second))
+            statements += filter(
+                None, (_intersect_pair(statement, candidate) for candidate in second)
+            )
     return statements + [s for s in second if is_deny(s) and s not in first]
 
 
-def _overlap(first: Statement, second: Statement) -> Statement | None:
+def _intersect_pair(first: Statement, second: Statement) -> Statement | None:
     overlap = dict(first)
     for name in sorted({*first, *second} - {"Sid"}):
         if first.get(name) == second.get(name):
             continue
         if name == "Condition" and not (first.get(name) and second.get(name)):
             overlap[name] = first.get(name) or second.get(name) or {}
-        elif name == "Principal" and (keys := _common(_keys_of(first), _keys_of(second))):
+        elif name == "Principal" and (
+            keys := _intersect_patterns(_keys_of(first), _keys_of(second))
+        ):
             overlap[name] = {"AWS": keys}
-        elif name in _LISTS and (items := _common(first.get(name, []), second.get(name, []))):
+        elif name in _LISTS and (
+            items := _intersect_patterns(first.get(name, []), second.get(name, []))
+        ):
             overlap[name] = items
         else:
             return None
@@ -90,7 +96,7 @@ def _keys_of(statement: Statement) -> list[str]:
     return [key_id for key_id in principals if key_id == "*" or not key_id.endswith("*")]
 
 
-def _common(first: str | list[str], second: str | list[str]) -> list[str]:
+def _intersect_patterns(first: str | list[str], second: str | list[str]) -> list[str]:
     """Intersect two lists of wildcard patterns, keeping the narrower of each matching pair."""
     return sorted(
         {
@@ -140,18 +146,18 @@ def _read_session(policy: KeyPolicy) -> list[Statement]:
     return read_statements(policy.session, has_variables=bool(policy.minio_user))
 
 
-def rename(statement: Statement, old_name: str, new_name: str) -> Statement:
+def rename_resources(statement: Statement, old_name: str, new_name: str) -> Statement:
     """Rewrite a statement's resources for a bucket's new name. Raises `PolicyError`."""
     if not set(new_name).isdisjoint("*?$"):
         raise PolicyError("A policy cannot name a bucket with *, ? or $ in its name.")
     element = "NotResource" if "NotResource" in statement else "Resource"
     return {
         **statement,
-        element: [_ARN + new_name + path for path in sorted(_paths(statement, old_name))],
+        element: [_ARN + new_name + path for path in sorted(_relative_paths(statement, old_name))],
     }
 
 
-def _paths(statement: Statement, bucket: str, user: str = "") -> set[str]:
+def _relative_paths(statement: Statement, bucket: str, user: str = "") -> set[str]:
     """Return a statement's resources relative to a bucket: "" (the bucket) or "/PATTERN"
     (files)."""
     paths = set()
@@ -159,13 +165,13 @@ def _paths(statement: Statement, bucket: str, user: str = "") -> set[str]:
         pattern = resource.removeprefix(_ARN)
         if user:
             pattern = pattern.replace("${aws:username}", user)
-        if any(not remainder.strip("*") for remainder in _consume(pattern, bucket)):
+        if any(not remainder.strip("*") for remainder in _match_prefix(pattern, bucket)):
             paths.add("")
-        paths |= {f"/{remainder}" for remainder in _consume(pattern, f"{bucket}/")}
+        paths |= {f"/{remainder}" for remainder in _match_prefix(pattern, f"{bucket}/")}
     return paths
 
 
-def _consume(pattern: str, prefix: str) -> set[str]:
+def _match_prefix(pattern: str, prefix: str) -> set[str]:
     """Match `prefix` against the start of a wildcard pattern. Return the possible remainders."""
 
     def match_character(remainder: str, character: str) -> Iterator[str]:
@@ -199,13 +205,13 @@ def confine_key(
     differs = False
     try:
         for statement in (*_read_documents(policy), *_read_session(policy)):
-            old_paths = _paths(statement, old_name, user)
-            new_paths = _paths(statement, new_name, user)
+            old_paths = _relative_paths(statement, old_name, user)
+            new_paths = _relative_paths(statement, new_name, user)
             differs |= old_paths != new_paths
             restricts = is_deny(statement) != bool(statement.get("NotResource"))
             if old_paths <= new_paths if restricts else new_paths <= old_paths:
                 continue
-            denial = {**rename(statement, old_name, new_name), **principal}
+            denial = {**rename_resources(statement, old_name, new_name), **principal}
             if not is_deny(statement) or policy.minio_user or not is_valid(denial, new_name):
                 return lockout
             denials.append(denial)

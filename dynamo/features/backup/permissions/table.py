@@ -11,7 +11,7 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
-from dynamo.errors import BadRequest, BucketExists, Refused
+from dynamo.errors import BadRequest, BucketExists, OperationRefused
 from dynamo.features.access.rules.entries import (
     FORMER_ADMIN,
     NAME_BYTES_MAX,
@@ -20,7 +20,7 @@ from dynamo.features.access.rules.entries import (
     key_id_of,
     right_of,
 )
-from dynamo.features.backup.permissions.history import TRACKED, name_in
+from dynamo.features.backup.permissions.history import TRACKED, rebind_entry_name
 from dynamo.features.backup.permissions.settings import DOCUMENTS, read_settings
 from dynamo.features.backup.permissions.stored import (
     PUBLIC,
@@ -48,7 +48,7 @@ from dynamo.kernel.model.formats.entries import ADMIN, bucket_id_of_permission
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.protocol import IDENTITY_POLICIES, RELEASE_0_6
 
-_SOURCE = ADMIN + "/restored/"
+_SOURCE_PREFIX = ADMIN + "/restored/"
 
 
 def read_permissions(
@@ -67,9 +67,9 @@ def read_permissions(
         tuple(s.name.removeprefix(FORMER_ADMIN) for s in states if s.name.startswith(FORMER_ADMIN)),
         requires_keys,
         {
-            int(state.name.removeprefix(_SOURCE)): int(state.properties.entry)
+            int(state.name.removeprefix(_SOURCE_PREFIX)): int(state.properties.entry)
             for state in states
-            if state.exists and state.name.startswith(_SOURCE)
+            if state.exists and state.name.startswith(_SOURCE_PREFIX)
         },
         {
             state.name.removeprefix(LOGOUT_PREFIX): int(state.properties.entry)
@@ -88,7 +88,7 @@ def _describe_entries(
         if state.generation and state.name.startswith(TRACKED) and bucket is not None:
             origin = _origin_of(state)
             yield EntryState(
-                name=name_in(state.name, b""),
+                name=rebind_entry_name(state.name, b""),
                 bucket=bucket,
                 bucket_id=bucket_id,
                 content=state.properties.entry,
@@ -136,7 +136,7 @@ class PermissionTable:
         """Store a key, grant, issuer, trust rule or tombstone with its original timestamps."""
         buckets = self.buckets
         desired = change.wanted
-        name = name_in(desired.name, desired.bucket_id)
+        name = rebind_entry_name(desired.name, desired.bucket_id)
         right = right_of(name)
         is_trust = name.startswith(IDENTITY_PREFIXES)
         if not (right or is_trust or key_id_of(name)) or len(name.encode()) > NAME_BYTES_MAX:
@@ -147,10 +147,10 @@ class PermissionTable:
             self._check_trust(desired)
         elif right is None:
             self._check_key(desired)
-        holder = right and await buckets.latest(key_entry_name(right.key_id))
+        holder = right and await buckets.read_latest(key_entry_name(right.key_id))
         if holder and holder.deleted and not desired.is_deleted:
             return "differs"
-        existing = await buckets.latest(name)
+        existing = await buckets.read_latest(name)
         if existing.stamp != change.seen:
             is_repeated = (existing.stamp, existing.deleted) == (desired.stamp, desired.is_deleted)
             return "restored" if is_repeated else "differs"
@@ -185,21 +185,23 @@ class PermissionTable:
         async def derive(state: Bucket, stamp: int) -> Bucket:
             if _describe_bucket(state).settings not in (change.seen, change.wanted):
                 message = "Its access settings changed during the restore. Run the command again."
-                raise Refused("settings_changed", message)
+                raise OperationRefused("settings_changed", message)
             properties = with_fields(state.properties, {PUBLIC: change.wanted.get(PUBLIC)})
             properties = properties.with_documents(stamp, documents)
             check_configuration_size(properties)
             return state.change(stamp, properties)
 
-        read = partial(buckets.latest, bucket.name)
+        read = partial(buckets.read_latest, bucket.name)
         await buckets.ballots.change(bucket, derive, self._deadline(), read)
 
     async def retire_token(self, digest: str) -> Literal["restored", "differs"]:
         """Record that an admin token was replaced. Return "differs" if the cluster is using it."""
-        if (await self.buckets.latest(ADMIN)).properties.entry.hex() == digest:
+        if (await self.buckets.read_latest(ADMIN)).properties.entry.hex() == digest:
             return "differs"
         with suppress(BucketExists):
-            await self.buckets.make(FORMER_ADMIN + digest, BucketProperties(), change=False)
+            await self.buckets.create_or_update(
+                FORMER_ADMIN + digest, BucketProperties(), change=False
+            )
         return "restored"
 
     async def record_logout(self, digest: str, time_ms: int) -> Literal["restored"]:
@@ -209,13 +211,15 @@ class PermissionTable:
         def keep_later(existing: BucketProperties) -> BucketProperties:
             return content if time_ms > int(existing.entry) else existing
 
-        await self.buckets.make(LOGOUT_PREFIX + digest, content, change=True, edit=keep_later)
+        await self.buckets.create_or_update(
+            LOGOUT_PREFIX + digest, content, change=True, edit=keep_later
+        )
         return "restored"
 
     async def record_source(self, birth: int, time_ms: int) -> None:
         """Record the source cluster's newest snapshot time, to detect outdated backups later."""
         content = BucketProperties(entry=b"%d" % time_ms)
-        await self.buckets.make(f"{_SOURCE}{birth}", content, change=True)
+        await self.buckets.create_or_update(f"{_SOURCE_PREFIX}{birth}", content, change=True)
 
     def _deadline(self) -> float:
         return self.buckets.clock.seconds() + self.buckets.defaults.timeout

@@ -60,11 +60,11 @@ class TrustPlanner:
         key_id = (
             decode_rule(existing.content).key_id if existing.name.startswith(TRUST_PREFIX) else None
         )
-        return key_id is not None and key_id in self.keys and self.keys[key_id].ends_held
+        return key_id is not None and key_id in self.keys and self.keys[key_id].ends_existing
 
     def plan_additions(self) -> Iterator[TrustPlan]:
         """Yield the decisions for the snapshot's issuers, and then for its trust rules."""
-        snapshot = self.history.chosen
+        snapshot = self.history.selected
         for name in sorted(entry.name for entry in snapshot.catalog.entries):
             if not name.startswith(IDENTITY_PREFIXES):
                 continue

@@ -26,7 +26,7 @@ FORMAT = SEGMENTED_FORMAT
 """The newest on-disk format version. Add one for changes that older releases would misread. Every
 release reads all earlier formats."""
 
-COST = 17
+SCRYPT_COST = 17
 """log2 of scrypt's N for new backups. This uses 128 MiB, the OWASP minimum."""
 
 KEY_BYTES = 32
@@ -62,12 +62,12 @@ class BackupCipher:
 
     def __init__(self, master_key: bytes, random_bytes: RandomBytes) -> None:
         self._aes = AESGCM(blake3(master_key, derive_key_context="dynamo-backup-files").digest())
-        self._naming = blake3(master_key, derive_key_context="dynamo-backup-names").digest()
+        self._naming_key = blake3(master_key, derive_key_context="dynamo-backup-names").digest()
         self._random_bytes = random_bytes
 
     def name(self, digest: bytes) -> str:
         """Return the name of the file for the blob with this digest."""
-        return blake3(digest, key=self._naming).hexdigest()
+        return blake3(digest, key=self._naming_key).hexdigest()
 
     def seal(self, data: bytes, label: str) -> bytes:
         """Encrypt data, authenticating `label` as associated data."""
@@ -82,8 +82,8 @@ def make_header(passphrase: str, random_bytes: RandomBytes) -> tuple[bytes, Back
     """Return the header of a new backup, and its keys."""
     master_key = random_bytes(KEY_BYTES)
     salt = random_bytes(16)
-    key = _seal(_stretch(passphrase, salt, COST), master_key, "key", random_bytes)
-    header = BackupHeader(FIRST_FORMAT, COST, salt, key)
+    key = _seal(_derive_cipher(passphrase, salt, SCRYPT_COST), master_key, "key", random_bytes)
+    header = BackupHeader(FIRST_FORMAT, SCRYPT_COST, salt, key)
     return encode_header(header), BackupCipher(master_key, random_bytes)
 
 
@@ -105,7 +105,7 @@ def read_header(data: bytes) -> BackupHeader | None:
 
 def unlock(header: BackupHeader, passphrase: str, random_bytes: RandomBytes) -> BackupCipher | None:
     """Return the keys of a backup, or None if the passphrase is wrong."""
-    master_key = _open(_stretch(passphrase, header.salt, header.cost), header.key, "key")
+    master_key = _open(_derive_cipher(passphrase, header.salt, header.cost), header.key, "key")
     return None if master_key is None else BackupCipher(master_key, random_bytes)
 
 
@@ -113,7 +113,7 @@ def _checksum(header: BackupHeader) -> str:
     return blake3(bytes([header.cost]) + header.salt + header.key).hexdigest(8)
 
 
-def _stretch(passphrase: str, salt: bytes, cost: int) -> AESGCM:
+def _derive_cipher(passphrase: str, salt: bytes, cost: int) -> AESGCM:
     # Operating systems differ in Unicode normalization.
     text = unicodedata.normalize("NFC", passphrase).encode("utf-8", "surrogateescape")
     key = hashlib.scrypt(text, salt=salt, n=1 << cost, r=8, p=1, maxmem=2**31 - 1, dklen=KEY_BYTES)

@@ -180,7 +180,7 @@ class Catalog(msgspec.Struct, frozen=True):
     """The revocations that `permissions` omits, if a cluster has many. Needs format 2."""
 
 
-_FURTHER = [
+_EXTRA_FIELDS = [
     field
     for field in fields(Version)
     if field.name not in LOCAL_FIELDS and field.name not in SavedVersion.__struct_fields__
@@ -197,7 +197,7 @@ def describe_version(version: Version) -> SavedVersion:
         version.content_type,
         version.meta,
         notes,
-        save_fields(version, _FURTHER) if _FURTHER else {},
+        save_fields(version, _EXTRA_FIELDS) if _EXTRA_FIELDS else {},
     )
 
 
@@ -239,7 +239,7 @@ def with_fields(struct: S, saved: Mapping[str, Any]) -> S:
     """Apply saved fields to a struct. Raise `BadRequest` for a field unknown to this release."""
     if not saved:
         return struct
-    field_types = _kinds_of(type(struct))
+    field_types = _field_types(type(struct))
     try:
         return replace(struct, **{n: msgspec.convert(v, field_types[n]) for n, v in saved.items()})
     except (KeyError, msgspec.ValidationError) as error:
@@ -251,5 +251,5 @@ def with_fields(struct: S, saved: Mapping[str, Any]) -> S:
 
 
 @cache
-def _kinds_of(struct_type: type[msgspec.Struct]) -> dict[str, Any]:
+def _field_types(struct_type: type[msgspec.Struct]) -> dict[str, Any]:
     return {field.name: field.type for field in fields(struct_type)}

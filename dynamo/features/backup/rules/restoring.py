@@ -17,7 +17,7 @@ from dynamo.features.backup.rules.manifest import (
 )
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
 from dynamo.features.lifecycle.rules import LIFECYCLE
-from dynamo.features.versioning.rules.file_versions import PLACE, null_position
+from dynamo.features.versioning.rules.file_versions import POSITION_META, null_position
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, LOCK, NULL, VERSIONING, stamp_of
@@ -26,7 +26,7 @@ from dynamo.kernel.model.record import Version
 RESTORING = "restoring"
 """Configuration key that marks a bucket whose restore is unfinished."""
 
-ACTIVE = (LIFECYCLE, NOTIFICATION, REPLICATION)
+ACTIVE_DOCUMENTS = (LIFECYCLE, NOTIFICATION, REPLICATION)
 """Configuration applied only after all files are restored. Otherwise lifecycle rules would act on
 partial version histories, and webhooks would fire for every file."""
 
@@ -96,7 +96,9 @@ def is_same_version(saved: SavedVersion, existing: SavedVersion) -> bool:
 
 def _visible_fields(version: SavedVersion) -> tuple[object, ...]:
     """Return a version's client-visible fields, except the time, which a restore may raise."""
-    meta = {name: text for name, text in version.meta.items() if name not in (PARTS_META, PLACE)}
+    meta = {
+        name: text for name, text in version.meta.items() if name not in (PARTS_META, POSITION_META)
+    }
     notes = {name: text for name, _, text in version.notes}
     return version.size, version.etag, version.content_type, meta, notes
 
@@ -108,7 +110,7 @@ def with_owner(bucket: SavedBucket, first_key: str) -> SavedBucket:
     return replace(bucket, properties={"owner": first_key, **bucket.properties})
 
 
-def renamed(bucket: SavedBucket, name: str) -> SavedBucket:
+def rename_bucket(bucket: SavedBucket, name: str) -> SavedBucket:
     """Return a bucket under another name, without access settings, rules and web site."""
     if name == bucket.name:
         return bucket
@@ -120,7 +122,7 @@ def renamed(bucket: SavedBucket, name: str) -> SavedBucket:
     )
 
 
-def lacking_settings(saved: SavedBucket, existing: SavedBucket) -> list[str]:
+def missing_settings(saved: SavedBucket, existing: SavedBucket) -> list[str]:
     """Return the settings that the saved files require but the destination bucket lacks."""
     missing_names = [
         n for n in (VERSIONING, LOCK) if saved.document(n) and not existing.document(n)
@@ -130,7 +132,7 @@ def lacking_settings(saved: SavedBucket, existing: SavedBucket) -> list[str]:
     return missing_names
 
 
-def other_settings(saved: SavedBucket, existing: SavedBucket) -> list[str]:
+def differing_settings(saved: SavedBucket, existing: SavedBucket) -> list[str]:
     """Return the names of the settings that differ between two buckets, except access settings."""
     saved = with_settings(saved, {})
     existing = with_settings(existing, {})

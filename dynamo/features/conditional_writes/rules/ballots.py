@@ -17,7 +17,7 @@ from dynamo.kernel.model.record import RecordId
 KEYS_MAX = 10_000
 """Maximum keys with individually tracked promises. Evicting one raises the floor for all keys."""
 
-AHEAD = 10_000 << LOGICAL_BITS
+BALLOT_MARGIN = 10_000 << LOGICAL_BITS
 """Safety margin added to the upper bound on promised ballots: ten seconds, in ballot units."""
 
 
@@ -28,19 +28,19 @@ class BallotClock:
     After seeing a ballot from a faster clock, it keeps that offset.
     """
 
-    _last: int = 0
-    _lead: int = 0
+    _last_ballot: int = 0
+    _clock_offset: int = 0
 
     def next(self, wall_ms: int) -> int:
         """Return a ballot higher than any generated or observed so far."""
-        min_ballot = max((wall_ms << LOGICAL_BITS) + self._lead, self._last + 1)
-        self._last = min_ballot + -min_ballot % BALLOT_STEP
-        return self._last
+        min_ballot = max((wall_ms << LOGICAL_BITS) + self._clock_offset, self._last_ballot + 1)
+        self._last_ballot = min_ballot + -min_ballot % BALLOT_STEP
+        return self._last_ballot
 
     def observe(self, wall_ms: int, ballot: int) -> None:
         """Advance past another proposer's ballot."""
-        self._last = max(self._last, ballot)
-        self._lead = max(self._lead, ballot - (wall_ms << LOGICAL_BITS))
+        self._last_ballot = max(self._last_ballot, ballot)
+        self._clock_offset = max(self._clock_offset, ballot - (wall_ms << LOGICAL_BITS))
 
 
 @attrs.define
@@ -56,7 +56,7 @@ class Promises:
     _by_key: OrderedDict[RecordId, int] = attrs.field(factory=OrderedDict)
     """The ballots by bucket id and key, in the order of their last change."""
 
-    def of(self, record_id: RecordId) -> int:
+    def ballot_for(self, record_id: RecordId) -> int:
         """Return the ballot that is promised for a key."""
         return max(self.floor, self._by_key.get(record_id, 0))
 

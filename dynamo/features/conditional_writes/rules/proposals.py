@@ -25,10 +25,10 @@ from dynamo.kernel.model.record import DECIDED, REFUSAL_BYTES, Position, Record,
 BALLOT_STEP = 2
 """Ballots are even, which leaves odd positions in the version order to lifecycle delete markers."""
 
-FIRST: Position = (0, "", 0)
+FIRST_POSITION: Position = (0, "", 0)
 """Version order position of a conditional create: before any concurrent unconditional write."""
 
-_MARKS: dict[Refusal, bytes] = {"differs": b"d", "missing": b"m"}
+_REFUSAL_PREFIXES: dict[Refusal, bytes] = {"differs": b"d", "missing": b"m"}
 
 
 def open_proposal(record: Record, accepted: Iterable[Proposal]) -> Proposal | None:
@@ -61,7 +61,7 @@ def position_after(record: Record, newest: FileVersion | None, ballot: int = 0) 
     if newest is not None:
         # The version `null` may have been written after the record was read.
         places.append(newest.version.place if newest.id == NULL else (newest.stamp, "", 0))
-    stamp, etag, last_ballot = max(places, default=FIRST)
+    stamp, etag, last_ballot = max(places, default=FIRST_POSITION)
     return stamp, etag, ballot or last_ballot + 1
 
 
@@ -81,12 +81,12 @@ def propose_version(
     if versioning:
         draft = with_history(draft, newest)
     if versioning == "Enabled":
-        new_record = Record({ACTOR: ballot}, (draft.named(ACTOR, ballot, stamp),))
+        new_record = Record({ACTOR: ballot}, (draft.with_dot(ACTOR, ballot, stamp),))
         return msgspec.structs.replace(
             blank_proposal, record=new_record, version_id=version_id_after(newest, ballot)
         )
     draft = msgspec.structs.replace(draft, follows=position_after(main_record, newest, ballot))
-    new_record = Record({ACTOR: ballot}, (draft.named(ACTOR, ballot, stamp),))
+    new_record = Record({ACTOR: ballot}, (draft.with_dot(ACTOR, ballot, stamp),))
     record = main_record.merge(new_record, latest=True)
     return msgspec.structs.replace(
         blank_proposal, record=record, version_id=NULL if versioning else ""
@@ -103,11 +103,16 @@ def propose_refusal(
 
 def refusal_id(write_id: bytes, refusal: Refusal) -> bytes:
     """Return the id under which `Record.replaced` records a rejected request."""
-    return _MARKS[refusal] + write_id[: REFUSAL_BYTES - 1]
+    return _REFUSAL_PREFIXES[refusal] + write_id[: REFUSAL_BYTES - 1]
 
 
 def earlier_refusal(record: Record, write_id: bytes) -> Refusal | None:
     """Return why an earlier attempt of a request was rejected, or None."""
     return next(
-        (refusal for refusal in _MARKS if refusal_id(write_id, refusal) in record.replaced), None
+        (
+            refusal
+            for refusal in _REFUSAL_PREFIXES
+            if refusal_id(write_id, refusal) in record.replaced
+        ),
+        None,
     )

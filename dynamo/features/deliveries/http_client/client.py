@@ -22,7 +22,7 @@ from zope.interface import implementer
 from dynamo.config.schema import Proxies
 from dynamo.features.deliveries.http_client.connector import TargetConnector, explain_refusal
 from dynamo.features.deliveries.http_client.limits import (
-    ClosedEarly,
+    ConnectionClosedEarly,
     LimitedRequest,
     RequestLimits,
     TargetResponse,
@@ -34,13 +34,13 @@ from dynamo.features.deliveries.rules.proxies import find_proxy
 from dynamo.http.browser_guard import DELIVERY_HEADER
 from dynamo.text.urls import TargetUrl, parse_url
 
-ANSWER_BYTES_MAX = 64 * 1024
+RESPONSE_BYTES_MAX = 64 * 1024
 TIMEOUT_S = 10.0
 
-IDLE_S = 30
+IDLE_TIMEOUT_S = 30
 """Seconds after which an unused connection is closed."""
 
-IDLE_MAX = 256
+IDLE_CONNECTIONS_MAX = 256
 """Maximum idle connections per target, equal to the highest allowed concurrency."""
 
 _ANY_ORIGIN = b"http://target"
@@ -73,7 +73,7 @@ class HttpClients:
     def close(self) -> None:
         """Abort all requests, and close all connections."""
         for pool in list(self._pools):
-            for exchange in list(pool.running):
+            for exchange in list(pool.exchanges):
                 exchange.fail(DeliveryFailed("This node is shutting down.", is_down=True))
             pool.closeCachedConnections()
 
@@ -99,20 +99,23 @@ class TargetClient:
         body: bytes | AsyncIterable[bytes] = b"",
         *,
         length: int = 0,
-        answer_bytes_max: int = ANSWER_BYTES_MAX,
-        answer_s: float | None = None,
-        ahead: int = 0,
+        response_bytes_max: int = RESPONSE_BYTES_MAX,
+        response_timeout_s: float | None = None,
+        requests_ahead: int = 0,
     ) -> TargetResponse:
         """Return the response, whatever its status. Raise `DeliveryFailed` if there is none.
 
         `path` is encoded and includes the query. `Host` and `Content-Length` are added. A streamed
-        `body` needs `length`, is read with backpressure, and propagates its errors. `answer_s`
-        overrides the response timeout. `ahead` is how many requests the target may serve first.
+        `body` needs `length`, is read with backpressure, and propagates its errors. `response_timeout_s`
+        overrides the response timeout. `requests_ahead` is how many requests the target may serve first.
         """
         connector = self._find_connector()
         fields = _make_headers(connector, headers)
         limits = RequestLimits(
-            self._timeout_s, answer_s or self._timeout_s, answer_bytes_max, ahead
+            self._timeout_s,
+            response_timeout_s or self._timeout_s,
+            response_bytes_max,
+            requests_ahead,
         )
         size = len(body) if isinstance(body, bytes) else length
         started_at = connector.clock.seconds()
@@ -122,12 +125,12 @@ class TargetClient:
             try:
                 response = await self._send(connector, exchange, method, path, fields, producer)
                 break
-            except ClosedEarly:
+            except ConnectionClosedEarly:
                 # The target may have closed an idle connection just as it was reused.
                 if not (exchange.is_on_old_connection and isinstance(body, bytes)):
                     raise
                 self._pool.closeCachedConnections()
-        for other_exchange in self._pool.running:
+        for other_exchange in self._pool.exchanges:
             other_exchange.extend_timeout(connector.clock.seconds() - started_at)
         if connector.forwarder is not None and response.status == 407:
             raise explain_refusal(connector.forwarder, self.url, response.status)
@@ -147,7 +150,7 @@ class TargetClient:
             agent = Agent.usingEndpointFactory(connector.clock, endpoint, self._pool)
         else:
             agent = ProxyAgent(endpoint, connector.clock, self._pool)
-        pending_response = HTTPClient(_Verbatim(agent, self.url, exchange)).request(
+        pending_response = HTTPClient(_VerbatimAgent(agent, self.url, exchange)).request(
             method.decode(),
             _ANY_ORIGIN + path,
             headers=headers,
@@ -156,11 +159,11 @@ class TargetClient:
             unbuffered=True,
             reactor=self._http.reactor,
         )
-        self._pool.running[exchange] = None
+        self._pool.exchanges[exchange] = None
         try:
-            return await exchange.follow(pending_response)
+            return await exchange.collect_response(pending_response)
         finally:
-            del self._pool.running[exchange]
+            del self._pool.exchanges[exchange]
 
     def close_idle(self) -> None:
         self._pool.closeCachedConnections()
@@ -194,7 +197,7 @@ def _make_headers(connector: TargetConnector, headers: Mapping[bytes, bytes]) ->
 
 @implementer(IAgent)
 @attrs.frozen
-class _Verbatim:
+class _VerbatimAgent:
     """An agent wrapper that disables treq's gzip and cookie handling, which have no options."""
 
     agent: IAgent
@@ -212,9 +215,11 @@ class _Verbatim:
         encodings = headers.getRawHeaders(b"accept-encoding", [])
         headers.setRawHeaders(b"accept-encoding", encodings[:1])  # Drop the gzip that treq added.
         uri = self.url.origin.encode() + uri.removeprefix(_ANY_ORIGIN)
-        return self.agent.request(method, uri, headers, bodyProducer).addCallback(self._hide)
+        return self.agent.request(method, uri, headers, bodyProducer).addCallback(
+            self._hide_headers
+        )
 
-    def _hide(self, response: IResponse) -> IResponse:
+    def _hide_headers(self, response: IResponse) -> IResponse:
         self.exchange.on_headers(response)
         for name in (b"content-encoding", b"set-cookie", b"set-cookie2"):
             response.headers.removeHeader(name)
@@ -253,20 +258,20 @@ class _Connection:
 class _Pool(HTTPConnectionPool):
     """A connection pool for one target that tells each request which connection it uses."""
 
-    maxPersistentPerHost = IDLE_MAX
-    cachedConnectionTimeout = IDLE_S
+    maxPersistentPerHost = IDLE_CONNECTIONS_MAX
+    cachedConnectionTimeout = IDLE_TIMEOUT_S
     retryAutomatically = False
 
     def __init__(self, reactor: Any) -> None:
         super().__init__(reactor)
-        self.running: dict[LimitedRequest, None] = {}
+        self.exchanges: dict[LimitedRequest, None] = {}
 
     def getConnection(self, key: object, endpoint: Any) -> Deferred[Any]:
         def assign_connection(protocol: Any) -> Any:
             guard = protocol.transport
             if guard.is_closed and guard.uses:
                 return self.getConnection(key, endpoint)
-            endpoint.exchange.use(guard)
+            endpoint.exchange.attach_connection(guard)
             return _Connection(protocol, endpoint.path)
 
         return super().getConnection("the target", endpoint).addCallback(assign_connection)

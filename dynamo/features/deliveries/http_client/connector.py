@@ -22,7 +22,7 @@ from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.proxies import Proxy
 from dynamo.text.urls import TargetUrl
 
-TUNNEL_S = 15.0
+TUNNEL_TIMEOUT_S = 15.0
 """Timeout for a proxy's CONNECT response."""
 
 _Connect = Callable[[IProtocolFactory], Coroutine[Any, Any, Any]]
@@ -49,13 +49,17 @@ class TargetConnector:
         connect: _Connect = partial(self.tcp.connect, self.url)
         if self.proxy is not None:
             await self.tcp.refuse_own_port(self.url)
-            connect = partial(self._reach if self.forwarder else self._tunnel, self.proxy)
+            connect = partial(
+                self._connect_to_proxy if self.forwarder else self._open_tunnel, self.proxy
+            )
         guard_factory: Any = WrappingFactory(factory)
         guard_factory.protocol = GuardedTransport
         guard_factory.noisy = guard_factory.wrappedFactory.noisy = False
-        return (await self._secure(connect, self.tls_creator, guard_factory)).wrappedProtocol
+        return (
+            await self._connect_with_tls(connect, self.tls_creator, guard_factory)
+        ).wrappedProtocol
 
-    async def _secure(
+    async def _connect_with_tls(
         self, connect: _Connect, tls_creator: TlsCreator | None, factory: IProtocolFactory
     ) -> Any:
         """Connect the factory's protocol, over TLS if `tls_creator` is given."""
@@ -64,20 +68,24 @@ class TargetConnector:
         tls = await connect(TLSMemoryBIOFactory(tls_creator, True, factory, self.clock))
         return tls.wrappedProtocol
 
-    async def _reach(self, proxy: Proxy, factory: IProtocolFactory) -> Any:
+    async def _connect_to_proxy(self, proxy: Proxy, factory: IProtocolFactory) -> Any:
         tls_creator = TlsCreator(proxy.url.host, "") if proxy.url.scheme == "https" else None
         try:
-            return await self._secure(partial(self.tcp.connect, proxy.url), tls_creator, factory)
+            return await self._connect_with_tls(
+                partial(self.tcp.connect, proxy.url), tls_creator, factory
+            )
         except DeliveryFailed as error:
             reason = f"The proxy in the node's variable {proxy.variable} cannot be used. {error}"
             raise DeliveryFailed(reason, is_down=True) from None
 
-    async def _tunnel(self, proxy: Proxy, factory: IProtocolFactory) -> Any:
+    async def _open_tunnel(self, proxy: Proxy, factory: IProtocolFactory) -> Any:
         tunnel_factory = Factory.forProtocol(_Tunnel)
         tunnel_factory.noisy = False
-        tunnel: _Tunnel = await self._reach(proxy, tunnel_factory)
+        tunnel: _Tunnel = await self._connect_to_proxy(proxy, tunnel_factory)
         pending_status = tunnel.open(self.url, proxy.authorization)
-        status = await pending_status.addTimeout(TUNNEL_S, self.clock, lambda result, seconds: 0)
+        status = await pending_status.addTimeout(
+            TUNNEL_TIMEOUT_S, self.clock, lambda result, seconds: 0
+        )
         if not 200 <= status < 300:
             tunnel.transport.abortConnection()
             raise explain_refusal(proxy, self.url, status)
@@ -128,13 +136,13 @@ class _Tunnel(Protocol):
         self._head += data
         if re.search(rb"\n\r?\n", self._head) or len(self._head) > HEAD_BYTES_MAX:
             match = re.match(rb"HTTP/1\.[01] (\d{3})\b", self._head)
-            self._answer(int(match[1]) if match else 0)
+            self._report_status(int(match[1]) if match else 0)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._answer(0)
+        self._report_status(0)
         if self.inner is not None:
             self.inner.connectionLost(reason)
 
-    def _answer(self, status: int) -> None:
+    def _report_status(self, status: int) -> None:
         if self._opened is not None and not self._opened.called:
             self._opened.callback(status)

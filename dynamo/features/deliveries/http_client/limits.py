@@ -20,7 +20,7 @@ from twisted.web.http import PotentialDataLoss
 from twisted.web.iweb import IBodyProducer, IResponse
 from zope.interface import implementer
 
-from dynamo.features.deliveries.http_client.tls import Untrusted
+from dynamo.features.deliveries.http_client.tls import UntrustedCertificate
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 
 HEAD_BYTES_MAX = 64 * 1024
@@ -38,28 +38,28 @@ class TargetResponse(NamedTuple):
     """The headers, by their names in lower case."""
 
     body: bytes
-    is_cut: bool
+    is_truncated: bool
     """True if `body` is truncated, because of a size limit, timeout or lost connection."""
 
 
-class ClosedEarly(DeliveryFailed):
+class ConnectionClosedEarly(DeliveryFailed):
     """The connection closed before a response status arrived."""
 
 
-class NoAnswer(DeliveryFailed):
+class ResponseTimeout(DeliveryFailed):
     """The request timed out. The target may still be processing it."""
 
 
 class RequestLimits(NamedTuple):
-    piece_s: float
+    piece_timeout_s: float
     """Timeout for sending each `PIECE_BYTES` of the request."""
 
-    answer_s: float
+    response_timeout_s: float
     """Timeout for the whole response."""
 
-    answer_bytes: int
+    response_bytes_max: int
 
-    ahead: int = 0
+    requests_ahead: int = 0
     """Number of requests that the target may serve first. Their duration extends the timeout."""
 
 
@@ -78,7 +78,7 @@ class GuardedTransport(ProtocolWrapper):
             self.loseConnection()  # Unsolicited data.
         elif not self.is_closed:
             super().dataReceived(data)
-            exchange.count_head(len(data))
+            exchange.count_header_bytes(len(data))
 
     def pauseProducing(self) -> None:
         """Keep reading, so that an error response during an upload is noticed."""
@@ -103,54 +103,56 @@ class LimitedRequest(Protocol):
         self._clock = clock
         self.limits = limits
         self.is_on_old_connection = False
-        self._done: Deferred[TargetResponse] = Deferred(lambda _: self._end(closes=True))
+        self._result: Deferred[TargetResponse] = Deferred(
+            lambda _: self._release_connection(closes=True)
+        )
         self._is_over = False
-        self._responding: Deferred[Any] | None = None
+        self._pending_response: Deferred[Any] | None = None
         self._guard: GuardedTransport | None = None
-        self._upload: _Upload | None = None
+        self._upload: _BodyProducer | None = None
         self._timer: IDelayedCall | None = None
         self._status = self._head_bytes = 0
-        self._ahead = limits.ahead
+        self._requests_ahead = limits.requests_ahead
         self._headers: dict[bytes, bytes] = {}
         self._body = bytearray()
 
     def make_producer(self, body: bytes | AsyncIterable[bytes], length: int) -> IBodyProducer:
-        self._upload = _Upload(self, body, length)
+        self._upload = _BodyProducer(self, body, length)
         return self._upload
 
-    def follow(self, pending_response: Deferred[Any]) -> Deferred[TargetResponse]:
+    def collect_response(self, pending_response: Deferred[Any]) -> Deferred[TargetResponse]:
         """Return a Deferred for the full response. Cancelling it aborts the request."""
-        self._responding = pending_response
-        pending_response.addCallbacks(lambda response: response.deliverBody(self), self._explain)
-        return self._done
+        self._pending_response = pending_response
+        pending_response.addCallbacks(lambda response: response.deliverBody(self), self._on_failure)
+        return self._result
 
-    def use(self, guard: GuardedTransport) -> None:
+    def attach_connection(self, guard: GuardedTransport) -> None:
         """Attach the pooled connection, and start the timeout."""
         self._guard = guard
         self.is_on_old_connection = bool(guard.uses)
         guard.exchange = self
         guard.uses += 1
-        self.allow(self.limits.answer_s)
+        self.set_timeout(self.limits.response_timeout_s)
 
-    def allow(self, seconds: float | None) -> None:
+    def set_timeout(self, seconds: float | None) -> None:
         """Restart the timeout with this duration, or suspend it if None."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         if seconds is not None and not self._is_over:
-            self._timer = self._clock.callLater(seconds, self._end_late, seconds)
+            self._timer = self._clock.callLater(seconds, self._on_timeout, seconds)
 
     def extend_timeout(self, duration_s: float) -> None:
         """Extend the timeout by the duration of a request that this one may have queued behind."""
         timer = self._timer
-        if self._ahead and not self._status and timer is not None and timer.active():
-            self._ahead -= 1
+        if self._requests_ahead and not self._status and timer is not None and timer.active():
+            self._requests_ahead -= 1
             remaining_s = timer.getTime() - self._clock.seconds()
-            timer.reset(min(remaining_s + duration_s, self.limits.answer_s))
+            timer.reset(min(remaining_s + duration_s, self.limits.response_timeout_s))
 
-    def _end_late(self, seconds: float) -> None:
-        self._cut(NoAnswer(f"No response within {seconds:g} seconds."))
+    def _on_timeout(self, seconds: float) -> None:
+        self._truncate_or_fail(ResponseTimeout(f"No response within {seconds:g} seconds."))
 
-    def count_head(self, size: int) -> None:
+    def count_header_bytes(self, size: int) -> None:
         """Count received bytes, and abort if the response headers are too large."""
         self._head_bytes += size
         if not self._status and self._head_bytes > HEAD_BYTES_MAX:
@@ -166,24 +168,24 @@ class LimitedRequest(Protocol):
     def on_connection_lost(self, reason: Failure) -> None:
         """Fail the request if the connection was lost before a response."""
         if not self._status:
-            self.fail(explain_loss(reason))
+            self.fail(explain_connection_loss(reason))
 
     def dataReceived(self, data: bytes) -> None:
         self._body += data
-        if len(self._body) > self.limits.answer_bytes:
-            self._finish(is_cut=True)
+        if len(self._body) > self.limits.response_bytes_max:
+            self._finish(is_truncated=True)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         # A body without a length ends with its connection.
-        self._finish(is_cut=not reason.check(ResponseDone, PotentialDataLoss))
+        self._finish(is_truncated=not reason.check(ResponseDone, PotentialDataLoss))
 
     def fail(self, error: Exception | Failure) -> None:
         """Close the connection, and let the request fail with `error`."""
         if not self._is_over:
-            self._end(closes=True)
-            self._done.errback(error)
+            self._release_connection(closes=True)
+            self._result.errback(error)
 
-    def _explain(self, failure: Failure) -> None:
+    def _on_failure(self, failure: Failure) -> None:
         if failure.check(ResponseFailed):
             self.fail(DeliveryFailed("The response is not HTTP.", is_down=True))
         elif failure.check(RequestGenerationFailed):
@@ -191,34 +193,34 @@ class LimitedRequest(Protocol):
         else:
             self.fail(failure)
 
-    def _cut(self, error: DeliveryFailed) -> None:
+    def _truncate_or_fail(self, error: DeliveryFailed) -> None:
         """Finish with the partial response, or fail with `error` if there is none."""
         if self._status:
-            self._finish(is_cut=True)
+            self._finish(is_truncated=True)
         else:
             self.fail(error)
 
-    def _finish(self, *, is_cut: bool) -> None:
+    def _finish(self, *, is_truncated: bool) -> None:
         if not self._is_over:
-            self._end(closes=is_cut)
-            body = bytes(self._body[: self.limits.answer_bytes])
-            self._done.callback(TargetResponse(self._status, self._headers, body, is_cut))
+            self._release_connection(closes=is_truncated)
+            body = bytes(self._body[: self.limits.response_bytes_max])
+            self._result.callback(TargetResponse(self._status, self._headers, body, is_truncated))
 
-    def _end(self, *, closes: bool) -> None:
+    def _release_connection(self, *, closes: bool) -> None:
         self._is_over = True
-        self.allow(None)
+        self.set_timeout(None)
         if self._upload is not None:
             self._upload.stopProducing()
         if self._guard is not None:
             self._guard.exchange = None
             if closes:
                 self._guard.loseConnection()
-        elif self._responding is not None:
-            self._responding.cancel()  # The connection is still being established.
+        elif self._pending_response is not None:
+            self._pending_response.cancel()  # The connection is still being established.
 
 
 @implementer(IBodyProducer)
-class _Upload:
+class _BodyProducer:
     """Produces a request body with backpressure."""
 
     def __init__(
@@ -239,7 +241,7 @@ class _Upload:
             if self._is_stopped:
                 return  # IBodyProducer forbids firing `completion` after a stop.
             if failure is None:
-                self._exchange.allow(self._exchange.limits.answer_s)
+                self._exchange.set_timeout(self._exchange.limits.response_timeout_s)
                 completion.callback(None)
             else:
                 self._exchange.fail(failure)
@@ -251,15 +253,15 @@ class _Upload:
         if isinstance(self._body, bytes):
             await self._write_pieces(consumer, self._body)
             return
-        self._exchange.allow(None)  # Time spent reading the local file does not count.
+        self._exchange.set_timeout(None)  # Time spent reading the local file does not count.
         async for data in self._body:
             await self._write_pieces(consumer, data)
-            self._exchange.allow(None)
+            self._exchange.set_timeout(None)
 
     async def _write_pieces(self, consumer: IConsumer, data: bytes) -> None:
         for offset in range(0, len(data), PIECE_BYTES):
             if self._resumed is not None:
-                self._exchange.allow(self._exchange.limits.piece_s)
+                self._exchange.set_timeout(self._exchange.limits.piece_timeout_s)
                 await self._resumed
             consumer.write(data[offset : offset + PIECE_BYTES])
 
@@ -277,12 +279,12 @@ class _Upload:
             self._writing.cancel()
 
 
-def explain_loss(reason: Failure) -> DeliveryFailed:
+def explain_connection_loss(reason: Failure) -> DeliveryFailed:
     """Return the error for a connection lost before a response."""
-    if isinstance(reason.value, Untrusted):
-        return DeliveryFailed(reason.value.why, is_down=True)
+    if isinstance(reason.value, UntrustedCertificate):
+        return DeliveryFailed(reason.value.explanation, is_down=True)
     if reason.check(SSL.Error):
         return DeliveryFailed(
             "The TLS handshake failed. Check that the port serves https.", is_down=True
         )
-    return ClosedEarly("The connection was closed without a response.")
+    return ConnectionClosedEarly("The connection was closed without a response.")

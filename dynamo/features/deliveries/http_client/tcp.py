@@ -25,7 +25,7 @@ from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.addresses import IpAddress, can_reach, read_ip
 from dynamo.text.urls import TargetUrl
 
-CONNECT_S = 5.0
+CONNECT_TIMEOUT_S = 5.0
 """Timeout for DNS resolution, and for connecting to each address."""
 
 DNS_CACHE_S = 2.0
@@ -41,7 +41,7 @@ class TcpConnector:
     def __init__(self, reactor: Any, own_ports: Iterable[tuple[str, int]]) -> None:
         self._reactor = reactor
         self._own_ports = own_ports
-        self._look_ups: dict[str, _DnsLookup] = {}
+        self._lookups: dict[str, _DnsLookup] = {}
 
     async def connect(self, url: TargetUrl, factory: IProtocolFactory) -> Any:
         """Connect to the first reachable address of a URL, and return the protocol."""
@@ -49,9 +49,9 @@ class TcpConnector:
         reason = f"The hostname {url.host} cannot be resolved."
         for address in await self._resolve(url.host):
             if address in listeners or address.is_unspecified:
-                raise _own_port(url)
+                raise _own_port_error(url)
             endpoint_type: Any = TCP4ClientEndpoint if address.version == 4 else TCP6ClientEndpoint
-            endpoint = endpoint_type(self._reactor, str(address), url.port, CONNECT_S)
+            endpoint = endpoint_type(self._reactor, str(address), url.port, CONNECT_TIMEOUT_S)
             try:
                 protocol = await endpoint.connect(factory)
             except ConnectionRefusedError:
@@ -63,7 +63,7 @@ class TcpConnector:
             local_address = read_ip(protocol.transport.getHost().host) or address
             if any(can_reach(listener, address, local_address) for listener in listeners):
                 protocol.transport.abortConnection()
-                raise _own_port(url)
+                raise _own_port_error(url)
             return protocol
         raise DeliveryFailed(reason, is_down=True)
 
@@ -78,7 +78,7 @@ class TcpConnector:
                 listener.is_unspecified for listener in listeners
             )
             if address in listeners or address.is_unspecified or is_local:
-                raise _own_port(url)
+                raise _own_port_error(url)
 
     async def _find_listeners(self, port: int) -> list[IpAddress]:
         """Return the addresses at which members listen on a port."""
@@ -89,9 +89,9 @@ class TcpConnector:
         """Return a host's IP addresses, or an empty list if resolution fails or times out."""
         if (address := read_ip(host)) is not None:
             return [address]
-        lookup = self._look_ups.get(host)
-        if lookup is None or lookup.good_until < self._reactor.seconds():
-            lookup = self._look_ups[host] = _DnsLookup(self._reactor)
+        lookup = self._lookups.get(host)
+        if lookup is None or lookup.expires_at < self._reactor.seconds():
+            lookup = self._lookups[host] = _DnsLookup(self._reactor)
             self._reactor.nameResolver.resolveHostName(lookup, host)
         return await lookup.wait()
 
@@ -106,14 +106,14 @@ class _DnsLookup:
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
         self._addresses: dict[IpAddress, None] = {}
-        self._waiting: dict[Deferred[None], None] = {}
-        self.good_until = inf
+        self._waiters: dict[Deferred[None], None] = {}
+        self.expires_at = inf
 
     async def wait(self) -> list[IpAddress]:
-        if self.good_until == inf:
-            waiter: Deferred[None] = Deferred(self._waiting.pop)
-            self._waiting[waiter] = None
-            await waiter.addTimeout(CONNECT_S, self._clock, lambda result, seconds: None)
+        if self.expires_at == inf:
+            waiter: Deferred[None] = Deferred(self._waiters.pop)
+            self._waiters[waiter] = None
+            await waiter.addTimeout(CONNECT_TIMEOUT_S, self._clock, lambda result, seconds: None)
         return list(self._addresses)[:ADDRESSES_MAX]
 
     def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
@@ -124,12 +124,12 @@ class _DnsLookup:
             self._addresses[ip_address] = None
 
     def resolutionComplete(self) -> None:
-        self.good_until = self._clock.seconds() + DNS_CACHE_S
-        while self._waiting:
-            self._waiting.popitem()[0].callback(None)
+        self.expires_at = self._clock.seconds() + DNS_CACHE_S
+        while self._waiters:
+            self._waiters.popitem()[0].callback(None)
 
 
-def _own_port(url: TargetUrl) -> DeliveryFailed:
+def _own_port_error(url: TargetUrl) -> DeliveryFailed:
     return DeliveryFailed(
         f"{url.authority} is a port of this cluster, which cannot be a target. Use another URL.",
         is_down=True,

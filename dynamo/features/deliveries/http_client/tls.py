@@ -30,12 +30,12 @@ _CAUSES = {
 """Explanations of OpenSSL's certificate verification codes."""
 
 
-class Untrusted(SSL.Error):
+class UntrustedCertificate(SSL.Error):
     """A certificate verification failure, with the reason."""
 
     def __init__(self, reason: str) -> None:
         super().__init__([("", "", "certificate verify failed")])  # Twisted reads this form.
-        self.why = f"The certificate is not valid. {reason}"
+        self.explanation = f"The certificate is not valid. {reason}"
 
 
 @implementer(IOpenSSLClientConnectionCreator)
@@ -46,7 +46,7 @@ class TlsCreator:
         self._host = host.removesuffix(".").lower()
         context = self._context = SSL.Context(SSL.TLS_CLIENT_METHOD)
         context.set_min_proto_version(SSL.TLS1_2_VERSION)
-        context.set_verify(SSL.VERIFY_PEER, self._is_accepted)
+        context.set_verify(SSL.VERIFY_PEER, self._verify_certificate)
         if not ca:
             context.set_default_verify_paths()
             return
@@ -61,19 +61,21 @@ class TlsCreator:
             connection.set_tlsext_host_name(self._host.encode())
         return connection
 
-    def _is_accepted(
+    def _verify_certificate(
         self, _: Any, certificate: crypto.X509, error_code: int, depth: int, is_ok: int
     ) -> bool:
-        """Return True, or raise `Untrusted`. pyOpenSSL lets the handshake fail with that error."""
+        """Return True, or raise `UntrustedCertificate`. pyOpenSSL lets the handshake fail with that error."""
         if not is_ok:
-            raise Untrusted(_CAUSES.get(error_code, f"OpenSSL verification error {error_code}."))
-        if depth == 0 and not self._is_named_in(certificate):
-            raise Untrusted(
+            raise UntrustedCertificate(
+                _CAUSES.get(error_code, f"OpenSSL verification error {error_code}.")
+            )
+        if depth == 0 and not self._matches_host(certificate):
+            raise UntrustedCertificate(
                 f"Its subjectAltName does not include {self._host}. Use a hostname that it lists."
             )
         return True
 
-    def _is_named_in(self, certificate: crypto.X509) -> bool:
+    def _matches_host(self, certificate: crypto.X509) -> bool:
         try:
             extensions = certificate.to_cryptography().extensions
             names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value

@@ -21,7 +21,7 @@ import msgspec
 from dynamo.bounds import backoff
 from dynamo.features.feed.rules.changes import Change
 
-FAILURES_FREE = 2
+FAILURES_BEFORE_BACKOFF = 2
 """Consecutive failures before a queue starts to back off."""
 
 PAUSE_MIN_S = 0.05
@@ -52,7 +52,7 @@ RETRIES_BESIDE_NEW = 2
 """Maximum concurrent retries of rejected files while new changes are queued."""
 
 
-def rest_s(attempts: int, size: int) -> float:
+def file_backoff_s(attempts: int, size: int) -> float:
     """Return the backoff for a file of this size after `attempts` rejections."""
     if attempts <= len(QUICK_RETRIES_S):
         return QUICK_RETRIES_S[attempts - 1]
@@ -68,7 +68,7 @@ class _Page:
 
     next: str
     since_ms: int
-    open: int = 0
+    outstanding: int = 0
 
 
 @attrs.define(eq=False)
@@ -76,7 +76,7 @@ class _Queue:
     pause_max_s: float
     """Maximum backoff while the target is up."""
 
-    waiting: deque[_File] = attrs.field(factory=deque)
+    waiting: deque[_QueuedFile] = attrs.field(factory=deque)
     sending: int = 0
     failures: int = 0
     """Failures since the last success."""
@@ -84,14 +84,14 @@ class _Queue:
     not_before: float = -inf
 
     @property
-    def due(self) -> float:
+    def due_at(self) -> float:
         """Time of the next attempt. A failing queue makes only one attempt at a time."""
-        is_probing = self.sending and self.failures > FAILURES_FREE
+        is_probing = self.sending and self.failures > FAILURES_BEFORE_BACKOFF
         return self.not_before if self.waiting and not is_probing else inf
 
 
 @attrs.define(eq=False)
-class _File:
+class _QueuedFile:
     change: Change
     lane: _Queue
     page: _Page | None
@@ -130,20 +130,22 @@ class Backlog:
         self.since_ms = since_ms
         """The `ChangePage.since_ms` of `position`."""
         self._new = _Queue(PAUSE_REFUSED_S)
-        self._again = _Queue(PAUSE_REFUSED_S)
+        self._retries = _Queue(PAUSE_REFUSED_S)
         self._refused = _Queue(PAUSE_MAX_S)
-        self._rested = _Queue(0.0)
-        self._lanes = (self._again, self._refused, self._rested, self._new)
+        self._due_retries = _Queue(0.0)
+        self._lanes = (self._retries, self._refused, self._due_retries, self._new)
         self._backoff_heap: list[tuple[float, str]] = []
         """Heap of (retry time, key). It may contain stale entries."""
         self._pages: deque[_Page] = deque()
         self._successes = 0
-        self._files = {change.key: _File(change, self._again, None, 0, 1) for change in retry_list}
-        self._set_aside = len(self._files)
+        self._files = {
+            change.key: _QueuedFile(change, self._retries, None, 0, 1) for change in retry_list
+        }
+        self._retry_count = len(self._files)
         self._refused_count = 0
         for index, file in enumerate(self._files.values()):
             if index < refused_count:
-                file.lane = self._rested
+                file.lane = self._due_retries
                 file.tries = len(QUICK_RETRIES_S)
                 self._set_rejected(file, is_refused=True)
             file.lane.waiting.append(file)
@@ -155,23 +157,23 @@ class Backlog:
         return key in self._files
 
     @property
-    def unrefused(self) -> int:
+    def unrefused_count(self) -> int:
         """The number of queued changes, excluding repeatedly rejected ones."""
         return len(self._files) - self._refused_count
 
     @property
     def blocking_checkpoint(self) -> int:
         """The number of undelivered changes that keep the checkpoint from advancing."""
-        return len(self._files) - self._set_aside
+        return len(self._files) - self._retry_count
 
     @property
-    def set_aside(self) -> list[Change]:
+    def retry_list(self) -> list[Change]:
         """The retry list to checkpoint with `position`, rejected changes first."""
         files = [file for file in self._files.values() if file.page is None]
         return [file.change for file in sorted(files, key=lambda file: not file.is_refused)]
 
     @property
-    def refused(self) -> list[str]:
+    def refused_keys(self) -> list[str]:
         """The keys of repeatedly rejected files."""
         return [key for key, file in self._files.items() if file.is_refused]
 
@@ -181,17 +183,17 @@ class Backlog:
         return min((file.change.time_ms for file in self._files.values()), default=None)
 
     @property
-    def due(self) -> float:
-        """When `take` will next return changes, or infinity if nothing is scheduled."""
+    def due_at(self) -> float:
+        """When `take_batch` will next return changes, or infinity if nothing is scheduled."""
         heap = self._backoff_heap
         while heap and not self._is_backing_off(*heap[0]):
             heappop(heap)
-        return min(*(lane.due for lane in self._lanes), heap[0][0] if heap else inf)
+        return min(*(lane.due_at for lane in self._lanes), heap[0][0] if heap else inf)
 
-    def add(self, changes: Iterable[Change], position: str, since_ms: int) -> None:
+    def add_page(self, changes: Iterable[Change], position: str, since_ms: int) -> None:
         """Queue a feed page's changes. `position` is the position after that page."""
         pages = self._pages
-        while len(pages) > 1 and not pages[-1].open:
+        while len(pages) > 1 and not pages[-1].outstanding:
             finished_page = (
                 pages.pop()
             )  # Merge finished pages, so they do not pile up behind a slow file.
@@ -204,24 +206,26 @@ class Backlog:
             if file is None:
                 self._add_new(change, page)
             elif not file.is_sending:
-                file.change = _join(file.change, change)
+                file.change = _coalesce_changes(file.change, change)
                 self._retry_soon(file)
             elif file.newer is None:
                 file.newer = change, page
-                page.open += 1
+                page.outstanding += 1
             else:
-                file.newer = _join(file.newer[0], change), file.newer[1]
-        self._release(page)
+                file.newer = _coalesce_changes(file.newer[0], change), file.newer[1]
+        self._release_page(page)
 
     def add_missed(self, changes: Iterable[Change]) -> None:
         """Queue changes found by the audit. They go straight into the checkpointed retry list."""
         for change in changes:
             if change.key not in self._files:
-                file = self._files[change.key] = _File(change, self._new, None, self._successes)
+                file = self._files[change.key] = _QueuedFile(
+                    change, self._new, None, self._successes
+                )
                 self._new.waiting.append(file)
-                self._set_aside += 1
+                self._retry_count += 1
 
-    def take(self, now: float, count: int, bytes_max: float = inf) -> list[Change]:
+    def take_batch(self, now: float, count: int, bytes_max: float = inf) -> list[Change]:
         """Return up to `count` changes to send. Follow with `succeed`, `refuse` or `fail`.
 
         Retries are not batched, since one bad change can fail a batch. Neither are files above
@@ -231,9 +235,13 @@ class Backlog:
             retry_at, key = heappop(self._backoff_heap)
             if self._is_backing_off(retry_at, key):
                 self._end_backoff(self._files[key])
-        is_new_first = self._rested.sending >= RETRIES_BESIDE_NEW and self._new.due <= now
+        is_new_first = self._due_retries.sending >= RETRIES_BESIDE_NEW and self._new.due_at <= now
         for lane in self._lanes:
-            if lane.waiting and lane.due <= now and not (lane is self._rested and is_new_first):
+            if (
+                lane.waiting
+                and lane.due_at <= now
+                and not (lane is self._due_retries and is_new_first)
+            ):
                 lane.sending += 1
                 batch: list[Change] = []
                 for _ in range(min(count, len(lane.waiting)) if lane is self._new else 1):
@@ -249,7 +257,7 @@ class Backlog:
         return []
 
     def succeed(self, changes: Sequence[Change]) -> None:
-        """Record that the target accepted a batch from `take`."""
+        """Record that the target accepted a batch from `take_batch`."""
         lane = self._files[changes[0].key].lane
         lane.sending -= 1
         lane.failures = 0
@@ -259,7 +267,7 @@ class Backlog:
             self._accept(self._files[change.key])
 
     def refuse(
-        self, changes: Sequence[Change], sizes: Mapping[str, int | None], now: float, room: int
+        self, changes: Sequence[Change], sizes: Mapping[str, int | None], now: float, capacity: int
     ) -> int:
         """Record that the files in `sizes` failed, and the rest of the batch was delivered.
 
@@ -274,13 +282,13 @@ class Backlog:
                 self._successes += 1
                 self._accept(file)
             elif (size := sizes[change.key]) is not None:
-                if file.page is not None and self._set_aside >= room:
+                if file.page is not None and self._retry_count >= capacity:
                     self._remove(file)
                     dropped_count += 1
                 else:
                     self._back_off(file, size, now)
         if local_failures := [change for change in changes if sizes.get(change.key, 0) is None]:
-            self.fail(local_failures, now, is_down=False, room=room)
+            self.fail(local_failures, now, is_down=False, capacity=capacity)
         else:
             lane.sending -= 1
             if lane is self._refused and len(sizes) == len(changes):
@@ -290,10 +298,10 @@ class Backlog:
                 lane.not_before = -inf
         return dropped_count
 
-    def fail(self, changes: Sequence[Change], now: float, *, is_down: bool, room: int) -> bool:
+    def fail(self, changes: Sequence[Change], now: float, *, is_down: bool, capacity: int) -> bool:
         """Record a failed attempt. Return False if the file was already marked as rejected.
 
-        `room` limits the length of the retry list.
+        `capacity` limits the length of the retry list.
         """
         lane = self._files[changes[0].key].lane
         lane.sending -= 1
@@ -303,7 +311,7 @@ class Backlog:
             self._end_attempt(file)
             # If the target seems down but accepts other files, this file is the cause.
             if not is_down or file.successes != self._successes:
-                is_stuck |= not self._queue_for_retry(file, room)
+                is_stuck |= not self._queue_for_retry(file, capacity)
             file.successes = self._successes
             file.lane.waiting.append(file)
         self._count_failure(lane, now, PAUSE_MAX_S if is_stuck else lane.pause_max_s)
@@ -311,19 +319,19 @@ class Backlog:
 
     def _count_failure(self, lane: _Queue, now: float, pause_max_s: float) -> None:
         lane.failures += 1
-        if lane.failures > FAILURES_FREE:
-            retries = min(lane.failures - FAILURES_FREE - 1, 10)
+        if lane.failures > FAILURES_BEFORE_BACKOFF:
+            retries = min(lane.failures - FAILURES_BEFORE_BACKOFF - 1, 10)
             lane.not_before = now + backoff(retries, PAUSE_MIN_S, pause_max_s)
 
-    def _end_attempt(self, file: _File) -> None:
+    def _end_attempt(self, file: _QueuedFile) -> None:
         file.is_sending = file.has_changed = False
         if file.newer is not None:
             (newer_change, page), file.newer = file.newer, None
-            file.change = _join(file.change, newer_change)
+            file.change = _coalesce_changes(file.change, newer_change)
             file.has_changed = True
-            self._release(page)
+            self._release_page(page)
 
-    def _accept(self, file: _File) -> None:
+    def _accept(self, file: _QueuedFile) -> None:
         self._remove(file)
         if file.is_refused and not file.has_changed:
             # The target accepted a file that it had rejected, so retry the others now.
@@ -332,84 +340,84 @@ class Backlog:
                 if self._is_backing_off(retry_at, key):
                     self._end_backoff(self._files[key])
 
-    def _remove(self, file: _File) -> None:
+    def _remove(self, file: _QueuedFile) -> None:
         del self._files[file.change.key]
         self._refused_count -= file.is_refused
         if file.newer is not None:
             self._add_new(*file.newer)
-            self._release(file.newer[1])
+            self._release_page(file.newer[1])
         if file.page is None:
-            self._set_aside -= 1
+            self._retry_count -= 1
         else:
-            self._release(file.page)
+            self._release_page(file.page)
 
-    def _back_off(self, file: _File, size: int, now: float) -> None:
+    def _back_off(self, file: _QueuedFile, size: int, now: float) -> None:
         self._end_attempt(file)
-        self._put_aside(file)
+        self._move_to_retry_list(file)
         file.tries += 1
         self._set_rejected(file, is_refused=file.tries > len(QUICK_RETRIES_S))
-        file.lane = self._refused if file.is_refused and not file.has_changed else self._rested
+        file.lane = self._refused if file.is_refused and not file.has_changed else self._due_retries
         if file.is_refused:
             file.change = msgspec.structs.replace(file.change, version=None)  # Saves memory.
-        file.retry_at = now + rest_s(1 if file.has_changed else file.tries, size)
+        file.retry_at = now + file_backoff_s(1 if file.has_changed else file.tries, size)
         heappush(self._backoff_heap, (file.retry_at, file.change.key))
 
     def _is_backing_off(self, retry_at: float, key: str) -> bool:
         return key in self._files and self._files[key].retry_at == retry_at
 
-    def _end_backoff(self, file: _File) -> None:
+    def _end_backoff(self, file: _QueuedFile) -> None:
         file.retry_at = None
         file.lane.waiting.append(file)
 
-    def _retry_soon(self, file: _File) -> None:
+    def _retry_soon(self, file: _QueuedFile) -> None:
         """Retry a changed file early, since the target may accept its new content."""
         file.has_changed = True
         if file.retry_at is not None:
-            file.lane = self._rested
+            file.lane = self._due_retries
             self._end_backoff(file)
         elif file.lane is self._refused:
             file.lane.waiting.remove(file)
-            file.lane = self._again
+            file.lane = self._retries
             file.tries = 1
             self._set_rejected(file, is_refused=False)
             file.lane.waiting.append(file)
 
-    def _set_rejected(self, file: _File, *, is_refused: bool) -> None:
+    def _set_rejected(self, file: _QueuedFile, *, is_refused: bool) -> None:
         self._refused_count += is_refused - file.is_refused
         file.is_refused = is_refused
 
-    def _put_aside(self, file: _File) -> None:
+    def _move_to_retry_list(self, file: _QueuedFile) -> None:
         if file.page is not None:
-            self._release(file.page)
+            self._release_page(file.page)
             file.page = None
-            self._set_aside += 1
+            self._retry_count += 1
 
-    def _queue_for_retry(self, file: _File, capacity: int) -> bool:
+    def _queue_for_retry(self, file: _QueuedFile, capacity: int) -> bool:
         """Move a failed file to a retry queue. Return False if the retry list is full."""
-        if file.page is not None and self._set_aside >= capacity:
+        if file.page is not None and self._retry_count >= capacity:
             return False
-        self._put_aside(file)
+        self._move_to_retry_list(file)
         file.tries += 1
         self._set_rejected(
             file, is_refused=file.is_refused or file.tries >= FAILURES_UNTIL_REJECTED
         )
-        file.lane = self._refused if file.is_refused else self._again
+        file.lane = self._refused if file.is_refused else self._retries
         return True
 
     def _add_new(self, change: Change, page: _Page) -> None:
-        file = self._files[change.key] = _File(change, self._new, page, self._successes)
+        file = self._files[change.key] = _QueuedFile(change, self._new, page, self._successes)
         self._new.waiting.append(file)
-        page.open += 1
+        page.outstanding += 1
 
-    def _release(self, page: _Page) -> None:
-        page.open -= 1
-        while self._pages and not self._pages[0].open:
+    def _release_page(self, page: _Page) -> None:
+        page.outstanding -= 1
+        while self._pages and not self._pages[0].outstanding:
             finished_page = self._pages.popleft()
             self.position = finished_page.next
             self.since_ms = finished_page.since_ms
 
 
-def _join(older: Change, newer: Change) -> Change:
+def _coalesce_changes(older: Change, newer: Change) -> Change:
     """Coalesce two changes to the same file."""
     if newer.is_minor and not older.is_minor:
         return msgspec.structs.replace(newer, is_minor=False)

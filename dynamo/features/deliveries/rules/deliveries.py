@@ -17,10 +17,10 @@ Kind = Literal["webhook", "copy"]
 BEHIND_S = 10.0
 """Lag above which a delivery's status is shared with other members."""
 
-KEYS_SHOWN = 5
+EXAMPLE_KEYS_MAX = 5
 """Maximum example keys in a delivery status."""
 
-GAP_SHOWN_MS = 86_400_000
+GAP_WARNING_MS = 86_400_000
 """How long the status warns of an expired feed position or of files lost on the target."""
 
 
@@ -139,11 +139,11 @@ class DeliveryStatus(msgspec.Struct, frozen=True, kw_only=True):
 def is_troubled(status: DeliveryStatus, now_ms: int) -> bool:
     """Return True if a delivery may need an operator's attention."""
     gap_ms = max(status.gap_ms, status.missed_ms)
-    has_gap = bool(gap_ms) and now_ms - gap_ms < GAP_SHOWN_MS
+    has_gap = bool(gap_ms) and now_ms - gap_ms < GAP_WARNING_MS
     return status.state == "failing" or status.behind_s > BEHIND_S or status.refused > 0 or has_gap
 
 
-def sending_order(members: Sequence[str], bucket_id: bytes, delivery: Delivery) -> list[str]:
+def rank_members(members: Sequence[str], bucket_id: bytes, delivery: Delivery) -> list[str]:
     """Rank the members that may run a delivery. All nodes compute the same order."""
     names = sorted(members)
     digest = blake2b(bucket_id + f"{delivery.kind}/{delivery.id}".encode(), digest_size=4).digest()

@@ -6,7 +6,7 @@ import re
 from hashlib import blake2b
 
 
-def name_target(url: str, purpose: str) -> str:
+def make_target_name(url: str, purpose: str) -> str:
     """Derive a name from the URL's host and a hash, without exposing secrets."""
     address = url.split("://")[-1].partition("/")[0].partition("?")[0].rpartition("@")[2]
     host = re.sub(r"[^A-Za-z0-9.]+", "-", address)

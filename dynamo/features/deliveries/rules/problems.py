@@ -10,29 +10,29 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import attrs
 
-from dynamo.features.deliveries.rules.deliveries import GAP_SHOWN_MS, DeliveryStatus
+from dynamo.features.deliveries.rules.deliveries import GAP_WARNING_MS, DeliveryStatus
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy, Severity
 from dynamo.text.phrases import NAMES_MAX, format_count, format_names, format_time
 
-FAILS_S = 5.0
+FAILURE_GRACE_S = 5.0
 """How long a target must keep failing before it is reported."""
 
 BEHIND_S = 300.0
 """Lag at which a working target is reported as behind."""
 
 
-REFUSED_FEW = 3
+REFUSED_TOLERANCE = 3
 """A target that rejects more files than this, with no success since, counts as failing."""
 
 URGENCY_ORDER = ("stopped", "holds", "fails", "waits", "unserved", "refuses", "behind", "gap")
 """Problem code suffixes, most urgent first. Unlisted ones sort last."""
 
 Statuses = Sequence[DeliveryStatus]
-Words = tuple[str, str, str]
+ProblemText = tuple[str, str, str]
 """A problem's summary, details and remedy."""
 
 
-Describe = Callable[[Statuses, "TargetMessages"], Words]
+DescribeProblem = Callable[[Statuses, "TargetMessages"], ProblemText]
 
 
 @attrs.frozen(kw_only=True)
@@ -53,22 +53,38 @@ def target_problems(
 
     def is_failing(delivery: DeliveryStatus) -> bool:
         since_ms = delivery.failing_since_ms
-        return _is(delivery, "failing") and since_ms > 0 and now - since_ms / 1000 >= FAILS_S
+        return (
+            _is_in_state(delivery, "failing")
+            and since_ms > 0
+            and now - since_ms / 1000 >= FAILURE_GRACE_S
+        )
 
-    rules: dict[str, tuple[Callable[[DeliveryStatus], bool], Describe]] = {
-        "fails": (lambda status: is_failing(status) and not status.is_unreadable, _fails),
-        "waits": (lambda status: is_failing(status) and status.is_unreadable, _unreadable),
-        "unserved": (lambda status: status.state == "unserved", _unserved),
-        "refuses": (lambda status: status.refused > 0 and not is_failing(status), _refuses),
-        "behind": (lambda status: _is(status, "sending") and status.behind_s >= BEHIND_S, _behind),
-        "gap": (lambda status: is_recent(status.gap_ms, now), _gap),
+    rules: dict[str, tuple[Callable[[DeliveryStatus], bool], DescribeProblem]] = {
+        "fails": (
+            lambda status: is_failing(status) and not status.is_unreadable,
+            _describe_failure,
+        ),
+        "waits": (lambda status: is_failing(status) and status.is_unreadable, _describe_unreadable),
+        "unserved": (lambda status: status.state == "unserved", _describe_unserved),
+        "refuses": (
+            lambda status: status.refused > 0 and not is_failing(status),
+            _describe_refusals,
+        ),
+        "behind": (
+            lambda status: _is_in_state(status, "sending") and status.behind_s >= BEHIND_S,
+            _describe_lag,
+        ),
+        "gap": (lambda status: is_recent(status.gap_ms, now), _describe_gap),
     }
     for code, (applies, describe) in rules.items():
-        yield from once_per_target(filter(applies, deliveries), code, describe, messages)
+        yield from problems_per_target(filter(applies, deliveries), code, describe, messages)
 
 
-def once_per_target(
-    deliveries: Iterable[DeliveryStatus], code: str, describe: Describe, messages: TargetMessages
+def problems_per_target(
+    deliveries: Iterable[DeliveryStatus],
+    code: str,
+    describe: DescribeProblem,
+    messages: TargetMessages,
 ) -> Iterator[Problem]:
     """Yield a problem for each target of these deliveries."""
     by_target: dict[str, list[DeliveryStatus]] = {}
@@ -93,7 +109,7 @@ def sort_by_urgency(problems: Iterable[Problem]) -> list[Problem]:
 
 def is_recent(time_ms: int, now: float) -> bool:
     """Return True if an incident at this time is still reported. 0 means no incident."""
-    return time_ms > 0 and now - time_ms / 1000 < GAP_SHOWN_MS / 1000
+    return time_ms > 0 and now - time_ms / 1000 < GAP_WARNING_MS / 1000
 
 
 def format_examples(names: Sequence[str], count: int) -> str:
@@ -104,35 +120,37 @@ def format_examples(names: Sequence[str], count: int) -> str:
     return f"{', '.join(examples)} and {count - len(examples):,} others"
 
 
-def _is(delivery: DeliveryStatus, state: str) -> bool:
+def _is_in_state(delivery: DeliveryStatus, state: str) -> bool:
     """Return True if a delivery is in `state` for a reason other than rejected files."""
-    refused_count = min(delivery.refused, REFUSED_FEW) if state == "failing" else delivery.refused
+    refused_count = (
+        min(delivery.refused, REFUSED_TOLERANCE) if state == "failing" else delivery.refused
+    )
     has_only_refused = 0 < delivery.waiting <= refused_count and not delivery.has_more
     return delivery.state == state and not has_only_refused
 
 
-def _fails(statuses: Statuses, messages: TargetMessages) -> Words:
+def _describe_failure(statuses: Statuses, messages: TargetMessages) -> ProblemText:
     latest_failure = max(statuses, key=lambda delivery: delivery.last_error_ms)
     details = (
-        f"{latest_failure.last_error} {_waiting(statuses)} Delivery resumes when the "
+        f"{latest_failure.last_error} {_describe_backlog(statuses)} Delivery resumes when the "
         "target recovers."
     )
     return "is unreachable or rejects requests", details, messages.if_failing
 
 
-def _unreadable(statuses: Statuses, messages: TargetMessages) -> Words:
-    buckets = name_buckets(statuses)
+def _describe_unreadable(statuses: Statuses, messages: TargetMessages) -> ProblemText:
+    buckets = format_buckets(statuses)
     details = f"{statuses[0].last_error} Changes to {buckets} will be sent later, and none is lost."
     remedy = "Start the nodes that are down. No action is needed on the target."
     return "is waiting for nodes of this cluster", details, remedy
 
 
-def _unserved(statuses: Statuses, messages: TargetMessages) -> Words:
-    details = f"Changes to {name_buckets(statuses)} are not being sent."
+def _describe_unserved(statuses: Statuses, messages: TargetMessages) -> ProblemText:
+    details = f"Changes to {format_buckets(statuses)} are not being sent."
     return "is not configured on any running node", details, messages.if_unserved
 
 
-def _refuses(statuses: Statuses, messages: TargetMessages) -> Words:
+def _describe_refusals(statuses: Statuses, messages: TargetMessages) -> ProblemText:
     count = sum(delivery.refused for delivery in statuses)
     files = "more than " * any(status.has_more_refused for status in statuses) + format_count(
         count, "file"
@@ -146,28 +164,28 @@ def _refuses(statuses: Statuses, messages: TargetMessages) -> Words:
     return "rejects some files", details, messages.if_refusing
 
 
-def _behind(statuses: Statuses, messages: TargetMessages) -> Words:
+def _describe_lag(statuses: Statuses, messages: TargetMessages) -> ProblemText:
     remedy = "If the target does not catch up, check its throughput and any bandwidth limit."
-    return "is far behind", _waiting(statuses), remedy
+    return "is far behind", _describe_backlog(statuses), remedy
 
 
-def _gap(statuses: Statuses, messages: TargetMessages) -> Words:
+def _describe_gap(statuses: Statuses, messages: TargetMessages) -> ProblemText:
     details = (
-        f"The target lagged beyond the change feed's retention for {name_buckets(statuses)}. It "
+        f"The target lagged beyond the change feed's retention for {format_buckets(statuses)}. It "
         "receives all existing files, but may still have files that were deleted meanwhile."
     )
     return "may have missed deletes", details, messages.after_gap
 
 
-def name_buckets(statuses: Statuses) -> str:
+def format_buckets(statuses: Statuses) -> str:
     return format_names({delivery.bucket for delivery in statuses})
 
 
-def _waiting(statuses: Statuses) -> str:
+def _describe_backlog(statuses: Statuses) -> str:
     """Describe the size and age of the backlog."""
     count = sum(delivery.waiting for delivery in statuses)
     if not count:
-        return f"Changes to {name_buckets(statuses)} are pending."
+        return f"Changes to {format_buckets(statuses)} are pending."
     changes = format_count(count, "change")
     if any(delivery.has_more for delivery in statuses):
         changes = f"More than {changes}"
@@ -177,4 +195,4 @@ def _waiting(statuses: Statuses) -> str:
         if count == 1
         else f"are pending, the oldest for {oldest_age}"
     )
-    return f"{changes} of {name_buckets(statuses)} {pending_phrase}."
+    return f"{changes} of {format_buckets(statuses)} {pending_phrase}."

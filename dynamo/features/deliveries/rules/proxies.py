@@ -26,7 +26,7 @@ def find_proxy(proxies: Proxies, target: TargetUrl) -> Proxy | None:
     """Return the proxy for a target, or None. Raise `ValueError` if its variable is invalid."""
     proxy_url = proxies.https if target.scheme == "https" else proxies.http
     entries = re.findall(r"[^\s,]+", proxies.exceptions.lower())
-    if not proxy_url or any(_is_excepted(target, entry) for entry in entries):
+    if not proxy_url or any(_matches_no_proxy(target, entry) for entry in entries):
         return None
     is_local = _is_loopback(target.host)
     try:
@@ -58,7 +58,7 @@ def _parse_proxy(proxy_url: str, variable: str) -> Proxy:
     return Proxy(url, variable, b"Basic " + base64.b64encode(credentials) if userinfo else b"")
 
 
-def _is_excepted(target: TargetUrl, entry: str) -> bool:
+def _matches_no_proxy(target: TargetUrl, entry: str) -> bool:
     """Return True if a `no_proxy` entry matches the target's domain, address or network."""
     if match := re.fullmatch(r"(\[.*\]|[^:]*):([0-9]{1,5})", entry):
         if int(match[2]) != target.port:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from dynamo.errors import Refused
+from dynamo.errors import OperationRefused
 from dynamo.features.disks.rules.disk_list import DiskList, DiskProbe, ListedDisk
 from dynamo.kernel.hosts import PROCESSES_MAX, member_name
 from dynamo.text.phrases import format_names, format_size
@@ -18,7 +18,7 @@ RESERVED_BYTES = 80 * 1024**2
 SIZE_MIN = 16 * 1024**2
 
 
-class Use(NamedTuple):
+class DiskUsage(NamedTuple):
     """A member's file system, with its free and stored bytes."""
 
     file_system: str
@@ -27,17 +27,19 @@ class Use(NamedTuple):
 
 
 def find_disk(disk_list: DiskList, node: str, name: str) -> ListedDisk:
-    """Find a disk by path or member name. Raises `Refused`."""
+    """Find a disk by path or member name. Raises `OperationRefused`."""
     matches = [d for d in disk_list.disks if name in (d.folder, member_name(node, d.index))]
     if not matches:
         disk_names = format_names(d.folder or member_name(node, d.index) for d in disk_list.disks)
-        raise Refused("no_such_disk", f"{node} has no disk {name}. Its disks are {disk_names}.")
+        raise OperationRefused(
+            "no_such_disk", f"{node} has no disk {name}. Its disks are {disk_names}."
+        )
     # A replaced disk keeps its path until it has left the ring, so prefer its successor.
     return min(matches, key=lambda disk: disk.state == "lost")
 
 
 def check_new_folder(folder: str, node: str, probe: DiskProbe) -> None:
-    """Raise `Refused` unless a directory is usable as a new disk."""
+    """Raise `OperationRefused` unless a directory is usable as a new disk."""
     if probe.fault:
         reason = f"{probe.fault}. Mount the disk, and create the directory on it"
     elif probe.unmounted:
@@ -60,10 +62,10 @@ def check_new_folder(folder: str, node: str, probe: DiskProbe) -> None:
         reason = f"has only {format_size(probe.free)} free. Free some space, or use a larger disk"
     else:
         return
-    raise Refused("bad_folder", f"{folder} {reason}.")
+    raise OperationRefused("bad_folder", f"{folder} {reason}.")
 
 
-def new_disk(
+def make_disk(
     disk_list: DiskList,
     folder: str,
     disk_id: str,
@@ -78,7 +80,9 @@ def new_disk(
         set(range(1, PROCESSES_MAX)) - {disk.index for disk in disk_list.disks} - set(ring_indexes)
     )
     if not free_indexes:
-        raise Refused("too_many_disks", f"A node can have at most {PROCESSES_MAX - 1} disks.")
+        raise OperationRefused(
+            "too_many_disks", f"A node can have at most {PROCESSES_MAX - 1} disks."
+        )
     index = min(free_indexes) if disk_id else 0
     if place is None:
         # Avoid the slots of leaving disks, which would make this disk their replacement.
@@ -87,8 +91,8 @@ def new_disk(
     return ListedDisk(index, 0, place, folder, id=disk_id)
 
 
-def measure(
-    disk_list: DiskList, usages: Mapping[int, Use], file_systems: Collection[str]
+def measure_disks(
+    disk_list: DiskList, usages: Mapping[int, DiskUsage], file_systems: Collection[str]
 ) -> DiskList:
     """Update the sizes of the disks on these file systems. `usages` is keyed by disk index.
 
@@ -98,7 +102,7 @@ def measure(
         shared_usages = {
             index: usage for index, usage in usages.items() if usage.file_system == file_system
         }
-        if disks := [disk for disk in disk_list.staying if disk.index in shared_usages]:
+        if disks := [disk for disk in disk_list.active_disks if disk.index in shared_usages]:
             free_bytes = min(usage.free for usage in shared_usages.values()) - RESERVED_BYTES
             capacity = free_bytes + sum(usage.stored for usage in shared_usages.values())
             disk_list = disk_list.put(

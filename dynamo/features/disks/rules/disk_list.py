@@ -63,7 +63,7 @@ class DiskList(msgspec.Struct, frozen=True):
         return replace(self, disks=tuple(disk for disk in self.disks if disk not in removed_disks))
 
     @property
-    def staying(self) -> list[ListedDisk]:
+    def active_disks(self) -> list[ListedDisk]:
         """The disks that no operator has removed."""
         return [disk for disk in self.disks if disk.state == "stays"]
 
@@ -97,11 +97,11 @@ class DiskProbe:
     """A mount point from /etc/fstab that contains the directory but is not mounted."""
 
 
-SILENT = DiskProbe(fault="does not answer")
+TIMED_OUT_PROBE = DiskProbe(fault="does not answer")
 """The result of a probe that timed out."""
 
 
-def recall_disks(node: str, probes: Mapping[str, DiskProbe]) -> dict[int, ListedDisk]:
+def recover_disks(node: str, probes: Mapping[str, DiskProbe]) -> dict[int, ListedDisk]:
     """Reconstruct a node's disks from their labels, by index.
 
     An index with two labels is omitted: one may be a removed disk that still has deleted files.
@@ -120,9 +120,9 @@ def follow_labels(disk_list: DiskList, node: str, probes: Mapping[str, DiskProbe
 
     A disk known only from the ring adopts the label with its index.
     """
-    recovered_disks = recall_disks(node, probes)
+    recovered_disks = recover_disks(node, probes)
     for disk in disk_list.disks:
-        paths = [folder for folder, probe in probes.items() if is_at(disk, probe)]
+        paths = [folder for folder, probe in probes.items() if has_label_of(disk, probe)]
         if not disk.id and (recovered := recovered_disks.get(disk.index)):
             disk_list = disk_list.put(replace(disk, folder=recovered.folder, id=recovered.id))
         elif paths and disk.folder not in paths:
@@ -130,7 +130,7 @@ def follow_labels(disk_list: DiskList, node: str, probes: Mapping[str, DiskProbe
     return disk_list
 
 
-def is_at(disk: ListedDisk, probe: DiskProbe | None) -> bool:
+def has_label_of(disk: ListedDisk, probe: DiskProbe | None) -> bool:
     """Return True if the probed directory has this disk's label."""
     return probe is not None and probe.label is not None and probe.label.id == disk.id
 
@@ -141,7 +141,7 @@ def find_fault(disk: ListedDisk, node: str, probe: DiskProbe | None) -> str:
         return ""  # Without its data directory a node does not run.
     if probe is None:
         return "was not found in any folder of node.disks"
-    if is_at(disk, probe):
+    if has_label_of(disk, probe):
         return "is read-only" if probe.is_read_only else ""
     if probe.member == member_name(node, disk.index):
         return "has lost its label, which `dynamo disk add` gives back"

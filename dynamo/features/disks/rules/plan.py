@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 import attrs
 
-from dynamo.features.disks.rules.changes import RESERVED_BYTES, Use
+from dynamo.features.disks.rules.changes import RESERVED_BYTES, DiskUsage
 from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.ring.ring import Ring
@@ -22,15 +22,17 @@ class RingCapacity:
     limited_by: str
 
 
-def estimate_use(name: str, disk: DiskSpace, replicated_bytes: int, fragment_bytes: float) -> Use:
+def estimate_usage(
+    name: str, disk: DiskSpace, replicated_bytes: int, fragment_bytes: float
+) -> DiskUsage:
     """Return what a member stores, from the sizes of its replicated files and of its fragments."""
     stored_bytes = max(replicated_bytes, 0) + round(fragment_bytes)
     # Files take less than their size if they are compressed, or share their chunks.
-    return Use(disk.id or name, disk.free, min(stored_bytes, disk.size - disk.free))
+    return DiskUsage(disk.id or name, disk.free, min(stored_bytes, disk.size - disk.free))
 
 
 def find_capacity(
-    ring: Ring, usages: Mapping[str, Use], shares: Mapping[str, float]
+    ring: Ring, usages: Mapping[str, DiskUsage], shares: Mapping[str, float]
 ) -> RingCapacity | None:
     """Return a ring's capacity, or None if no member's is known.
 

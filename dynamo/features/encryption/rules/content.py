@@ -45,7 +45,7 @@ def cluster_wrapping_key(sealing_key: bytes) -> bytes:
     return kdf.derive(sealing_key)
 
 
-def crypt_from(content_key: bytes, nonce: bytes, offset: int = 0) -> Crypt:
+def make_stream_cipher(content_key: bytes, nonce: bytes, offset: int = 0) -> Crypt:
     """Return a stream cipher positioned at byte `offset`."""
     counter = int.from_bytes(nonce + bytes(_BLOCK - NONCE_BYTES), "big") + offset // _BLOCK
     mode = modes.CTR(counter.to_bytes(_BLOCK, "big"))
@@ -61,8 +61,8 @@ class PartsDecryptor:
     def __init__(self, content_key: bytes, parts: Iterable[tuple[int, bytes]], offset: int) -> None:
         self._key = content_key
         self._parts = iter(parts)
-        self._skip = offset
-        self._left = 0
+        self._skip_bytes = offset
+        self._remaining_bytes = 0
         """Bytes remaining in the current part."""
 
         self._crypt: Crypt = bytes
@@ -71,19 +71,19 @@ class PartsDecryptor:
         pieces = []
         offset = 0
         while offset < len(data):
-            while not self._left:
+            while not self._remaining_bytes:
                 self._next_part()
-            piece = data[offset : offset + self._left]
+            piece = data[offset : offset + self._remaining_bytes]
             pieces.append(self._crypt(piece))
-            self._left -= len(piece)
+            self._remaining_bytes -= len(piece)
             offset += len(piece)
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     def _next_part(self) -> None:
         size, nonce = next(self._parts)
-        if self._skip >= size:
-            self._skip -= size
+        if self._skip_bytes >= size:
+            self._skip_bytes -= size
             return
-        self._left = size - self._skip
-        self._crypt = crypt_from(self._key, nonce, self._skip)
-        self._skip = 0
+        self._remaining_bytes = size - self._skip_bytes
+        self._crypt = make_stream_cipher(self._key, nonce, self._skip_bytes)
+        self._skip_bytes = 0

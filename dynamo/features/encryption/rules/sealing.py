@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 SEALING_KEY_BYTES = 32
 NONCE_BYTES = 12
-_OPEN = b"\x00"
+_PLAINTEXT = b"\x00"
 _WRAPPED = b"\x01"
 """First byte of a stored sealing key: plaintext, or wrapped under the cluster secret."""
 
@@ -38,7 +38,7 @@ def unseal(sealing_key: bytes, key_id: str, sealed: bytes) -> str | None:
 def wrap(sealing_key: bytes, cluster_secret: str | None, nonce: bytes) -> bytes:
     """Encode a sealing key for storage, encrypted if there is a cluster secret."""
     if cluster_secret is None:
-        return _OPEN + sealing_key
+        return _PLAINTEXT + sealing_key
     ciphertext = ChaCha20Poly1305(_wrapping_key(cluster_secret)).encrypt(nonce, sealing_key, None)
     return _WRAPPED + nonce + ciphertext
 
@@ -47,7 +47,7 @@ def unwrap(
     stored_key: bytes, cluster_secrets: Sequence[str | None]
 ) -> tuple[bytes, str | None] | None:
     """Return the sealing key and the secret that wrapped it (if any), or None if none matches."""
-    if stored_key[:1] == _OPEN and len(stored_key) == 1 + SEALING_KEY_BYTES:
+    if stored_key[:1] == _PLAINTEXT and len(stored_key) == 1 + SEALING_KEY_BYTES:
         return stored_key[1:], None
     nonce = stored_key[1 : 1 + NONCE_BYTES]
     ciphertext = stored_key[1 + NONCE_BYTES :]

@@ -11,10 +11,10 @@ from dynamo.text.phrases import format_count, format_names
 
 def describe_code(plan: CodePlan) -> str:
     """Describe a plan's overhead and fault tolerance, and why k is reduced if it is."""
-    return " ".join([*_why_smaller(plan), *_effect(plan)])
+    return " ".join([*_describe_reduction(plan), *_describe_effect(plan)])
 
 
-def _why_smaller(plan: CodePlan) -> Iterator[str]:
+def _describe_reduction(plan: CodePlan) -> Iterator[str]:
     setting = plan.setting
     node_count = len(plan.ring.hosts)
     if plan.k == setting.k:
@@ -36,11 +36,11 @@ def _why_smaller(plan: CodePlan) -> Iterator[str]:
     )
 
 
-def _effect(plan: CodePlan) -> Iterator[str]:
+def _describe_effect(plan: CodePlan) -> Iterator[str]:
     copies = min(plan.copies, len(plan.ring.hosts))
     if plan.k == 1:
         replicas = format_count(copies, "replica")
-        tolerance = f"survives the loss of {_nodes(copies - 1)}"
+        tolerance = f"survives the loss of {_format_nodes(copies - 1)}"
         yield (
             f"Each file has {replicas}, and {tolerance if copies > 1 else 'is lost with its node'}."
         )
@@ -50,7 +50,7 @@ def _effect(plan: CodePlan) -> Iterator[str]:
         yield f"They survive the loss of only {format_count(plan.survives, 'node')}."
         yield f"Replicated files survive the loss of {copies - 1}."
     else:
-        yield f"They survive the loss of {_nodes(plan.survives)}, as replicated files do."
+        yield f"They survive the loss of {_format_nodes(plan.survives)}, as replicated files do."
     if plan.survives == 1:
         yield "While a node restarts, they have no redundancy."
     yield from describe_zones(plan)
@@ -78,7 +78,7 @@ def describe_risk(plan: CodePlan) -> str:
     )
 
 
-def list_down(members: Collection[str]) -> str:
+def format_down_members(members: Collection[str]) -> str:
     """Format a list of down members, naming the whole host if its primary process is down."""
     labels = {
         host_of(name) if host_of(name) in members else format_member(name) for name in members
@@ -86,7 +86,7 @@ def list_down(members: Collection[str]) -> str:
     return format_names(labels)
 
 
-def _nodes(count: int) -> str:
+def _format_nodes(count: int) -> str:
     return f"any {count} nodes" if count > 1 else "any one node" if count else "no node"
 
 

@@ -12,30 +12,30 @@ from typing import NamedTuple
 
 import attrs
 
-from dynamo.features.erasure_coding.rules.descriptions import describe_zones, list_down
-from dynamo.features.erasure_coding.rules.placement import CodePlan, arrange
+from dynamo.features.erasure_coding.rules.descriptions import describe_zones, format_down_members
+from dynamo.features.erasure_coding.rules.placement import CodePlan, arrange_holders
 from dynamo.features.erasure_coding.rules.scheme import OFF
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.ring.ring import Ring
 from dynamo.ops.erasure_coding_forecasts import Forecast, FragmentMoves
 from dynamo.text.phrases import format_count, format_names, format_size
 
-SAMPLED = 1024
+SAMPLED_PARTITIONS = 1024
 """The number of partitions sampled to estimate fragment movement."""
 
 
-class Free(NamedTuple):
+class MemberSpace(NamedTuple):
     """A member's free space. Several members may share a file system."""
 
     file_system: str
     bytes: int
 
 
-class _Group(NamedTuple):
+class _BucketGroup(NamedTuple):
     """Buckets with the same fragment placement, both before and after a change."""
 
-    now: CodePlan
-    then: CodePlan
+    old_plan: CodePlan
+    new_plan: CodePlan
     size: int
     buckets: str
     """The bucket names, formatted for a message."""
@@ -48,13 +48,13 @@ class CodedFilesForecast(Forecast):
     sizes: Mapping[CodePlan, int] = attrs.field(factory=dict)
     """The logical erasure-coded bytes of each bucket."""
 
-    owned: Mapping[str, int] = attrs.field(factory=dict)
+    owned_bytes: Mapping[str, int] = attrs.field(factory=dict)
     """The logical erasure-coded bytes whose records each member owns."""
 
-    verified: Mapping[bytes, int] = attrs.field(factory=dict)
+    verified_spare: Mapping[bytes, int] = attrs.field(factory=dict)
     """By bucket id, the host failures that its coded files are verified to survive."""
 
-    free: Mapping[str, Free] = attrs.field(factory=dict)
+    free_space: Mapping[str, MemberSpace] = attrs.field(factory=dict)
 
     @property
     def size(self) -> int:
@@ -62,28 +62,35 @@ class CodedFilesForecast(Forecast):
         return sum(self.sizes.values())
 
     def coded_bytes(self, member: str) -> int:
-        return self.owned.get(member, 0)
+        return self.owned_bytes.get(member, 0)
 
     def load(self, ring: Ring) -> Mapping[str, float]:
         """Return the bytes of the fragments that each member of a ring would have."""
-        return _load((group.now, group.size) for group in self._groups(ring, ring))
+        return _member_load(
+            (group.old_plan, group.size) for group in self._group_buckets(ring, ring)
+        )
 
     def plan_change(
         self, before: Ring, after: Ring, healthy_members: Collection[str]
     ) -> FragmentMoves:
-        groups = self._groups(before, after)
+        groups = self._group_buckets(before, after)
         notes = list[str]()
         warnings = list[str]()
         received_bytes: dict[str, float] = defaultdict(float)
         for group in groups:
-            for name, share in _arrivals(group.now, group.then).items():
+            for name, share in _received_shares(group.old_plan, group.new_plan).items():
                 received_bytes[name] += share * group.size
             notes += _describe_new_code(group)
-            if not any(describe_zones(group.now)):
-                warnings += describe_zones(group.then)
-            if group.now.k > 1:
-                down_members = self._away(before, healthy_members)
-                spare = min([fewest_spare(group.now, down_members), *self._verified(group.now)])
+            if not any(describe_zones(group.old_plan)):
+                warnings += describe_zones(group.new_plan)
+            if group.old_plan.k > 1:
+                down_members = self._down_members(before, healthy_members)
+                spare = min(
+                    [
+                        fewest_spare(group.old_plan, down_members),
+                        *self._verified_spares(group.old_plan),
+                    ]
+                )
                 (notes if spare > 0 else warnings).append(
                     _describe_spare(group, down_members, spare)
                 )
@@ -95,7 +102,8 @@ class CodedFilesForecast(Forecast):
         ]
         if groups and down_receivers and any(name in healthy_members for name in leaving_members):
             warning = (
-                f"Fragments are handed over only after the recovery of {list_down(down_receivers)}."
+                "Fragments are handed over only after the recovery of "
+                f"{format_down_members(down_receivers)}."
             )
             warnings.append(warning)
         overflow = self._describe_overflow(groups)
@@ -106,20 +114,20 @@ class CodedFilesForecast(Forecast):
             round(total_bytes), round(largest_bytes), tuple(notes), tuple(warnings), not overflow
         )
 
-    def overflow(self, new_plan: CodePlan) -> str:
+    def describe_overflow(self, new_plan: CodePlan) -> str:
         """Return a warning if a bucket's encoded files would not fit under `new_plan`, or ""."""
         old_plans = (plan for plan in self.sizes if plan.bucket_id == new_plan.bucket_id)
         return self._describe_overflow(
-            [_Group(plan, new_plan, self.sizes[plan], "") for plan in old_plans]
+            [_BucketGroup(plan, new_plan, self.sizes[plan], "") for plan in old_plans]
         )
 
-    def _describe_overflow(self, groups: list[_Group]) -> str:
-        old_load = _load((group.now, group.size) for group in groups)
-        new_load = _load((group.then, group.size) for group in groups)
+    def _describe_overflow(self, groups: list[_BucketGroup]) -> str:
+        old_load = _member_load((group.old_plan, group.size) for group in groups)
+        new_load = _member_load((group.new_plan, group.size) for group in groups)
         growth: dict[str, float] = defaultdict(float)
-        for name, space in self.free.items():
+        for name, space in self.free_space.items():
             growth[space.file_system] += new_load[name] - old_load[name]
-        for name, space in sorted(self.free.items()):
+        for name, space in sorted(self.free_space.items()):
             if growth[space.file_system] > max(space.bytes, 1):
                 return (
                     f"{host_of(name)} would need {format_size(growth[space.file_system])} more for "
@@ -128,16 +136,20 @@ class CodedFilesForecast(Forecast):
                 )
         return ""
 
-    def _verified(self, reference: CodePlan) -> Iterator[int]:
+    def _verified_spares(self, reference: CodePlan) -> Iterator[int]:
         bucket_ids = (
             plan.bucket_id for plan in self.sizes if plan.setting.code == reference.setting.code
         )
-        return (self.verified[bucket_id] for bucket_id in bucket_ids if bucket_id in self.verified)
+        return (
+            self.verified_spare[bucket_id]
+            for bucket_id in bucket_ids
+            if bucket_id in self.verified_spare
+        )
 
-    def _away(self, ring: Ring, healthy_members: Collection[str]) -> list[str]:
+    def _down_members(self, ring: Ring, healthy_members: Collection[str]) -> list[str]:
         return [m.name for m in ring.members if m.name not in healthy_members]
 
-    def _groups(self, before: Ring, after: Ring) -> list[_Group]:
+    def _group_buckets(self, before: Ring, after: Ring) -> list[_BucketGroup]:
         plans_by_scheme: dict[tuple[int, ...], list[CodePlan]] = {}
         for plan in self.sizes:
             plans_by_scheme.setdefault((plan.setting.k, plan.setting.m, plan.copies), []).append(
@@ -151,7 +163,7 @@ class CodedFilesForecast(Forecast):
             names = format_names(repr(plan.bucket.name) for plan in plans)
             buckets = f"bucket {names}" if len(plans) == 1 else f"the buckets {names}"
             groups.append(
-                _Group(old_plan, new_plan, sum(map(self.sizes.__getitem__, plans)), buckets)
+                _BucketGroup(old_plan, new_plan, sum(map(self.sizes.__getitem__, plans)), buckets)
             )
         return groups
 
@@ -159,7 +171,9 @@ class CodedFilesForecast(Forecast):
 def fewest_spare(plan: CodePlan, down_members: Collection[str]) -> int:
     """Return the further failures that the worst partition survives with these members down."""
     down_names = set(down_members)
-    return plan.spare - max(len(down_names.intersection(holders)) for holders in _holders(plan))
+    return plan.spare - max(
+        len(down_names.intersection(holders)) for holders in _partition_holders(plan)
+    )
 
 
 def shares_of(plan: CodePlan) -> Mapping[str, float]:
@@ -175,13 +189,13 @@ def _count_shares(ring: Ring, k: int, holders: int) -> Mapping[str, float]:
     return {name: count / ring.partitions / k for name, count in partition_counts.items()}
 
 
-def _holders(plan: CodePlan) -> Iterator[tuple[str, ...]]:
+def _partition_holders(plan: CodePlan) -> Iterator[tuple[str, ...]]:
     return (
         plan.ring.owners(partition, plan.terms.holders) for partition in range(plan.ring.partitions)
     )
 
 
-def _load(sizes: Iterable[tuple[CodePlan, int]]) -> Mapping[str, float]:
+def _member_load(sizes: Iterable[tuple[CodePlan, int]]) -> Mapping[str, float]:
     load: dict[str, float] = defaultdict(float)
     for plan, size in sizes:
         for name, share in shares_of(plan).items():
@@ -189,14 +203,14 @@ def _load(sizes: Iterable[tuple[CodePlan, int]]) -> Mapping[str, float]:
     return load
 
 
-def _arrivals(old_plan: CodePlan, new_plan: CodePlan) -> dict[str, float]:
+def _received_shares(old_plan: CodePlan, new_plan: CodePlan) -> dict[str, float]:
     """Return the bytes that each member receives in a change, per logical byte."""
 
     def fragments(plan: CodePlan, partition: int) -> set[tuple[str, int, int]]:
-        holders = arrange(partition, plan.ring.owners(partition, plan.terms.holders))
+        holders = arrange_holders(partition, plan.ring.owners(partition, plan.terms.holders))
         return {(name, plan.k, index if plan.k > 1 else 0) for index, name in enumerate(holders)}
 
-    partitions = range(min(old_plan.ring.partitions, SAMPLED))
+    partitions = range(min(old_plan.ring.partitions, SAMPLED_PARTITIONS))
     arrivals = Counter(
         fragment[0]
         for partition in partitions
@@ -205,9 +219,9 @@ def _arrivals(old_plan: CodePlan, new_plan: CodePlan) -> dict[str, float]:
     return {name: count / len(partitions) / new_plan.k for name, count in arrivals.items()}
 
 
-def _describe_new_code(group: _Group) -> Iterator[str]:
-    old_plan = group.now
-    new_plan = group.then
+def _describe_new_code(group: _BucketGroup) -> Iterator[str]:
+    old_plan = group.old_plan
+    new_plan = group.new_plan
     if old_plan.in_use != new_plan.in_use:
         old_code, new_code = (
             "replicas" if plan.in_use == OFF else plan.in_use for plan in (old_plan, new_plan)
@@ -219,7 +233,7 @@ def _describe_new_code(group: _Group) -> Iterator[str]:
         )
 
 
-def _describe_spare(group: _Group, down_members: Collection[str], spare: int) -> str:
+def _describe_spare(group: _BucketGroup, down_members: Collection[str], spare: int) -> str:
     if spare > 0:
         return (
             f"Erasure-coded files in {group.buckets} survive the loss of "
@@ -232,10 +246,12 @@ def _describe_spare(group: _Group, down_members: Collection[str], spare: int) ->
         )
     if spare == 0:
         return (
-            f"Without {list_down(down_members)}, erasure-coded files in {group.buckets} have no "
-            "redundancy. Until they are rebuilt, one more lost disk loses files."
+            f"Without {format_down_members(down_members)}, erasure-coded files in "
+            f"{group.buckets} have no redundancy. Until they are rebuilt, one more lost disk "
+            "loses files."
         )
     return (
-        f"Without {list_down(down_members)}, too few fragments are left of erasure-coded files in "
-        f"{group.buckets}. Bring them back first, or these files are lost."
+        f"Without {format_down_members(down_members)}, too few fragments are left of "
+        f"erasure-coded files in {group.buckets}. Bring them back first, or these files are "
+        "lost."
     )

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from functools import cache
 
 
-def _times(a: int, b: int) -> int:
+def _gf_multiply(a: int, b: int) -> int:
     product = 0
     while b:
         product ^= a if b & 1 else 0
@@ -21,35 +21,39 @@ def _times(a: int, b: int) -> int:
 
 
 @cache
-def _multiples(factor: int) -> bytes:
+def _product_table(factor: int) -> bytes:
     """Return the GF(256) multiplication table for a factor."""
-    return bytes(_times(factor, byte) for byte in range(256))
+    return bytes(_gf_multiply(factor, byte) for byte in range(256))
 
 
-def _row(k: int, index: int) -> list[int]:
+def _generator_row(k: int, index: int) -> list[int]:
     """Return row `index` of the generator matrix."""
     if index < k:
         return [int(j == index) for j in range(k)]
     factors = [1]
     while len(factors) < k:
-        factors.append(_times(factors[-1], 1 << (index - k)))
+        factors.append(_gf_multiply(factors[-1], 1 << (index - k)))
     return factors
 
 
 @cache
-def _factors(k: int, input_indexes: tuple[int, ...], target_index: int) -> list[int]:
+def _solve_coefficients(k: int, input_indexes: tuple[int, ...], target_index: int) -> list[int]:
     """Solve for the coefficients that yield the target chunk from the input chunks."""
     rows = [
         list(row)
-        for row in zip(*(_row(k, index) for index in (*input_indexes, target_index)), strict=True)
+        for row in zip(
+            *(_generator_row(k, index) for index in (*input_indexes, target_index)), strict=True
+        )
     ]
     for column in range(k):
         pivot = next(n for n in range(column, k) if rows[n][column])
         rows[column], rows[pivot] = rows[pivot], rows[column]
-        inverse = _multiples(rows[column][column]).index(1)
-        rows[column] = [_times(inverse, value) for value in rows[column]]
+        inverse = _product_table(rows[column][column]).index(1)
+        rows[column] = [_gf_multiply(inverse, value) for value in rows[column]]
         for row in (*rows[:column], *rows[column + 1 :]):
-            row[:] = [a ^ _times(row[column], b) for a, b in zip(row, rows[column], strict=True)]
+            row[:] = [
+                a ^ _gf_multiply(row[column], b) for a, b in zip(row, rows[column], strict=True)
+            ]
     return [row[k] for row in rows]
 
 
@@ -60,8 +64,8 @@ def compute_plainly(inputs: Mapping[int, bytes], target_index: int) -> bytes:
     """
     total = 0
     for factor, chunk in zip(
-        _factors(len(inputs), tuple(inputs), target_index), inputs.values(), strict=True
+        _solve_coefficients(len(inputs), tuple(inputs), target_index), inputs.values(), strict=True
     ):
-        product = chunk if factor == 1 else chunk.translate(_multiples(factor))
+        product = chunk if factor == 1 else chunk.translate(_product_table(factor))
         total ^= int.from_bytes(product, "little")
     return total.to_bytes(max(map(len, inputs.values())), "little")

@@ -13,7 +13,7 @@ from itertools import accumulate
 import attrs
 import msgspec
 
-from dynamo.features.erasure_coding.rules.scheme import CODE, Setting, setting_of
+from dynamo.features.erasure_coding.rules.scheme import CODE, CodeSetting, setting_of
 from dynamo.features.erasure_coding.rules.tail_split import longest_chunk
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import Bucket
@@ -34,7 +34,7 @@ class Terms(msgspec.Struct, frozen=True, array_like=True):
     holders: int
 
 
-def fit_code(setting: Setting, ring: Ring, copies: int) -> tuple[int, int]:
+def fit_code(setting: CodeSetting, ring: Ring, copies: int) -> tuple[int, int]:
     """Return the effective k and number of holders for a configured scheme.
 
     k is reduced until there are k+m hosts and, with several zones, at most m fragments per zone. m
@@ -65,7 +65,7 @@ class CodePlan:
     """A bucket's effective erasure coding scheme and fragment placement."""
 
     bucket: Bucket
-    setting: Setting
+    setting: CodeSetting
     copies: int
     """The bucket's replication factor."""
 
@@ -99,7 +99,7 @@ class CodePlan:
     @property
     def in_use(self) -> str:
         """The effective scheme as text, such as "4+2"."""
-        return Setting(self.k, self.spare).code
+        return CodeSetting(self.k, self.spare).code
 
     @property
     def survives(self) -> int:
@@ -135,7 +135,7 @@ class CodePlan:
         members = self.ring.owners(partition, self.terms.holders)
         if self.k == 1:
             return dict.fromkeys(members, 0)
-        return {name: index for index, name in enumerate(arrange(partition, members))}
+        return {name: index for index, name in enumerate(arrange_holders(partition, members))}
 
     def is_own(self, name: str, key: bytes, k: int, index: int) -> bool:
         """Return True if a member is the holder of a fragment."""
@@ -151,7 +151,7 @@ class CodePlan:
 
 
 @lru_cache(maxsize=8192)
-def arrange(partition: int, members: tuple[str, ...]) -> tuple[str, ...]:
+def arrange_holders(partition: int, members: tuple[str, ...]) -> tuple[str, ...]:
     """Order the holders by fragment index.
 
     (host, index) pairs are assigned greedily in hash order, so most hosts keep their index when

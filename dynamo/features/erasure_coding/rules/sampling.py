@@ -25,13 +25,13 @@ class ChunkSample(Generic[T]):
 
     def add(self, digest: bytes, value: T) -> None:
         """Offer a chunk. If it was offered before, it keeps its first value."""
-        if self._is_kept(digest):
+        if self._is_sampled(digest):
             self.values.setdefault(digest, value)
         while len(self.values) > SAMPLE_MAX:
             self.weight *= 2
             self.values = {
-                d: sampled_value for d, sampled_value in self.values.items() if self._is_kept(d)
+                d: sampled_value for d, sampled_value in self.values.items() if self._is_sampled(d)
             }
 
-    def _is_kept(self, digest: bytes) -> bool:
+    def _is_sampled(self, digest: bytes) -> bool:
         return int.from_bytes(digest) % self.weight == 0

@@ -30,7 +30,7 @@ _CODE = re.compile(r"([0-9]{1,3})\+([0-9]{1,3})")
 _DOCUMENT = re.compile(r"([0-9]{1,2})\+([12]) ([0-9]{1,10})")
 
 
-class Setting(NamedTuple):
+class CodeSetting(NamedTuple):
     """A configured scheme: up to `k` data and exactly `m` parity fragments.
 
     It applies to files older than `after_s` seconds. k = 1 means replication.
@@ -51,10 +51,10 @@ class Setting(NamedTuple):
         return f"{self.code} {self.after_s}" if self.k > 1 else OFF
 
 
-def read_code(text: str, after_s: int = AFTER_S) -> Setting:
+def read_code(text: str, after_s: int = AFTER_S) -> CodeSetting:
     """Parse a scheme such as "4+2" or "off". Raises `BadRequest`."""
     if text == OFF:
-        return Setting()
+        return CodeSetting()
     match = _CODE.fullmatch(text)
     if match is None or not (2 <= int(match[1]) <= K_MAX and 1 <= int(match[2]) <= M_MAX):
         raise BadRequest(
@@ -63,14 +63,14 @@ def read_code(text: str, after_s: int = AFTER_S) -> Setting:
             f"data fragments, from 2 to {K_MAX}. M is the number of nodes that may be "
             f"lost, 1 or {M_MAX}.",
         )
-    return Setting(int(match[1]), int(match[2]), after_s)
+    return CodeSetting(int(match[1]), int(match[2]), after_s)
 
 
-def setting_of(properties: BucketProperties) -> Setting:
+def setting_of(properties: BucketProperties) -> CodeSetting:
     match = _DOCUMENT.fullmatch(properties.document(CODE))
     if match is None or not 2 <= int(match[1]) <= K_MAX:
-        return Setting()
-    return Setting(*map(int, match.groups()))
+        return CodeSetting()
+    return CodeSetting(*map(int, match.groups()))
 
 
 def large_versions(key: bytes, record: Record) -> list[Version]:

@@ -51,7 +51,9 @@ def cut_stripe(
     return Cut(tuple(digests), sizes, piece_digests, length), pieces
 
 
-def locate(cut: Cut, digest: bytes, start: int = 0, stop: int | None = None) -> list[ChunkSpan]:
+def locate_pieces(
+    cut: Cut, digest: bytes, start: int = 0, stop: int | None = None
+) -> list[ChunkSpan]:
     """Map a byte range of an original chunk to spans of the tail chunks."""
     chunk_index = cut.chunks.index(digest)
     length = cut.piece_bytes

@@ -15,12 +15,12 @@ from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.versions import VERSION_PREFIX, is_delete_marker
 from dynamo.kernel.model.record import DECIDED, Record
 
-NUMBERS_A_MS = 1000
+OFFSETS_PER_MS = 1000
 
-Weight = Literal["major", "minor", "none"]
+Significance = Literal["major", "minor", "none"]
 """The significance of a record update. Most consumers skip minor changes."""
 
-Entry = tuple[int, bytes, bool]
+LogEntry = tuple[int, bytes, bool]
 """A change log entry: (offset, file key, whether the change is minor)."""
 
 
@@ -51,7 +51,7 @@ class LogExcerpt(msgspec.Struct, frozen=True, array_like=True):
     """The log offset up to which this excerpt is complete."""
 
     is_at_end: bool = True
-    entries: tuple[Entry, ...] = ()
+    entries: tuple[LogEntry, ...] = ()
 
     pulled: tuple[int, ...] = ()
     void: tuple[int, ...] = ()
@@ -72,7 +72,7 @@ def is_void(old: Record | None, new: Record) -> bool:
     return all(is_expired and is_delete_marker(version) for version in old.siblings())
 
 
-def weigh_change(old: Record | None, new: Record) -> Weight:
+def classify_change(old: Record | None, new: Record) -> Significance:
     """Classify a record update. `old` is None if the record was corrupt.
 
     Every new write counts, even without a visible effect, because other replicas may have exposed

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from dynamo.features.feed.rules.entries import NUMBERS_A_MS, LogExcerpt
+from dynamo.features.feed.rules.entries import OFFSETS_PER_MS, LogExcerpt
 from dynamo.features.feed.rules.position import Position, ahead_tag_of, tag_of
 from dynamo.features.feed.rules.replica_states import FileState
 
@@ -50,14 +50,14 @@ class FileFinding(NamedTuple):
     state: FileState | None
     """None if there is nothing to report."""
 
-    heard: Collection[str]
+    responders: Collection[str]
     """The members whose replicas the lookup included."""
 
 
-class _Step(NamedTuple):
+class _WorkItem(NamedTuple):
     """A log entry or scanned key to process."""
 
-    number: int
+    offset: int
     member: str
     file: bytes
     is_minor: bool
@@ -71,7 +71,7 @@ _FULL_SCAN = ""
 
 
 class PageBuilder:
-    """Builds one feed page. Alternate `next_files` and `take` until no files are left.
+    """Builds one feed page. Alternate `next_files` and `apply_findings` until no files are left.
 
     `reports` holds the replies of those `members` that responded. With `is_ahead`, unreadable files
     are skipped.
@@ -91,80 +91,80 @@ class PageBuilder:
         # Consumers of minor changes also want the noncurrent versions of deleted files.
         self._skips_deleted = not with_minor
         # Mirrors compare each change with their target, so duplicates are harmless.
-        self._takes_repeats = with_minor
-        self._before = position
-        self._news = reports
+        self._allows_duplicates = with_minor
+        self._position = position
+        self._member_reports = reports
         self._members = members
         self._remaining = limit
         self.logs = {
             name: report.log for name, report in reports.items() if report.log.is_continued
         }
         """The logs that can be resumed at the consumer's position."""
-        self._passing = [name for name in self.logs if tag_of(name) in position.passing]
+        self._scanned_members = [name for name in self.logs if tag_of(name) in position.passing]
         tags = {tag(name) for name in members for tag in (tag_of, ahead_tag_of)}
-        self._departed = {tag: n for tag, n in position.read.items() if tag not in tags}
+        self._departed_offsets = {tag: n for tag, n in position.read.items() if tag not in tags}
         """Log offsets of members that have left, kept until everything else is read."""
         drained_members = {name for name, log in self.logs.items() if log.is_at_end}
         has_all_entries = drained_members >= members and not (
-            is_ahead or self._passing or self._departed
+            is_ahead or self._scanned_members or self._departed_offsets
         )
         self._has_all_entries = has_all_entries
         self.holders: defaultdict[bytes, set[str]] = defaultdict(set)
         """For each file, the members that logged it or returned it in the full scan."""
-        self._written: set[bytes] = set()
+        self._written_files: set[bytes] = set()
         """Files with a log entry that did not come from a partition transfer."""
-        self._changed: set[bytes] = set()
+        self._changed_files: set[bytes] = set()
         """Files with a log entry that is not a no-op delete."""
-        self._steps = deque(self._entries() + self._scanned_files())
-        self._taken: list[_Step] = []
+        self._pending = deque(self._merge_logs() + self._scanned_files())
+        self._in_flight: list[_WorkItem] = []
         self._findings: dict[bytes, FileFinding] = {}
-        self._unread: dict[str, _Step] = {}
+        self._blockers: dict[str, _WorkItem] = {}
         """The first entry whose file could not be read, for each log and for the full scan."""
-        self._passed = position.passed
+        self._scan_key = position.passed
         self.reports: dict[bytes, tuple[FileState, bool]] = {}
         """The state of each file to report, and True if all its changes are minor."""
-        self.has_moved = False
+        self.has_advanced = False
 
-    def _entries(self) -> list[_Step]:
+    def _merge_logs(self) -> list[_WorkItem]:
         """Merge all logs by time, so that the entries for one write are adjacent."""
         items = []
         for name, log in self.logs.items():
             pulled_offsets = set(log.pulled)
             void_offsets = set(log.void)
             for offset, file, is_minor in log.entries:
-                items.append(_Step(offset, name, file, is_minor))
+                items.append(_WorkItem(offset, name, file, is_minor))
                 self.holders[file].add(name)
                 if offset not in pulled_offsets:
-                    self._written.add(file)
+                    self._written_files.add(file)
                 if offset not in void_offsets:
-                    self._changed.add(file)
+                    self._changed_files.add(file)
         return sorted(items)
 
-    def _scanned_files(self) -> list[_Step]:
+    def _scanned_files(self) -> list[_WorkItem]:
         """Return the next scanned keys, up to the point that all scanned members have reached."""
-        scans = [(name, self._news[name]) for name in self._passing]
+        scans = [(name, self._member_reports[name]) for name in self._scanned_members]
         last_keys = [report.files[-1] for _, report in scans if report.has_more_files]
-        self._passing_holders: defaultdict[bytes, set[str]] = defaultdict(set)
+        self._scan_holders: defaultdict[bytes, set[str]] = defaultdict(set)
         stop_key = min(last_keys, default=None)
         for name, report in scans:
             for file in report.files:
                 if stop_key is None or file <= stop_key:
-                    self._passing_holders[file].add(name)
+                    self._scan_holders[file].add(name)
                     self.holders[file].add(name)
-        return [_Step(0, _FULL_SCAN, file, False) for file in sorted(self._passing_holders)]
+        return [_WorkItem(0, _FULL_SCAN, file, False) for file in sorted(self._scan_holders)]
 
     @property
-    def strangers(self) -> list[str]:
+    def unresumable_members(self) -> list[str]:
         """The responding members whose logs cannot be resumed, and that need a full scan."""
-        return [name for name in self._news if name not in self.logs]
+        return [name for name in self._member_reports if name not in self.logs]
 
     @property
-    def youngest_ms(self) -> int | None:
+    def newest_age_ms(self) -> int | None:
         """The age of the newest entry if all logs are read to the end, else None."""
         if not all(log.is_at_end for log in self.logs.values()):
             return None
         ages = [
-            self._news[name].now_ms - log.entries[-1][0] // NUMBERS_A_MS
+            self._member_reports[name].now_ms - log.entries[-1][0] // OFFSETS_PER_MS
             for name, log in self.logs.items()
             if log.entries
         ]
@@ -172,43 +172,43 @@ class PageBuilder:
 
     def next_files(self, count: int) -> list[bytes] | None:
         """Return up to `count` files to look up, or None if the page is complete."""
-        if not self._steps or not self._remaining:
+        if not self._pending or not self._remaining:
             return None
         files: dict[bytes, None] = {}
         count = min(count, self._remaining)
-        while self._steps:
-            item = self._steps[0]
-            if item.member not in self._unread and item.file not in self._findings:
+        while self._pending:
+            item = self._pending[0]
+            if item.member not in self._blockers and item.file not in self._findings:
                 if len(files) == count and item.file not in files:
                     break
                 files[item.file] = None
-            self._taken.append(self._steps.popleft())
+            self._in_flight.append(self._pending.popleft())
         return list(files)
 
-    def take(self, findings: Mapping[bytes, FileFinding]) -> None:
+    def apply_findings(self, findings: Mapping[bytes, FileFinding]) -> None:
         """Apply lookup results. A missing result blocks the logs that contain that file."""
         self._findings.update(findings)
-        items, self._taken = self._taken, []
+        items, self._in_flight = self._in_flight, []
         for index, item in enumerate(items):
-            if item.member in self._unread:
+            if item.member in self._blockers:
                 continue
             finding = self._findings.get(item.file)
             if self._is_ahead and finding is None:
                 continue
             if finding is None or not (self._is_ahead or self._was_queried(item, finding)):
-                self._unread[item.member] = item
-            elif not self._report(item, finding.state):
-                self._steps.extendleft(reversed(items[index:]))
+                self._blockers[item.member] = item
+            elif not self._consume_item(item, finding.state):
+                self._pending.extendleft(reversed(items[index:]))
                 return
 
-    def _was_queried(self, item: _Step, finding: FileFinding) -> bool:
+    def _was_queried(self, item: _WorkItem, finding: FileFinding) -> bool:
         if item.member != _FULL_SCAN:
-            return item.member in finding.heard
-        return self._passing_holders[item.file].issubset(finding.heard)
+            return item.member in finding.responders
+        return self._scan_holders[item.file].issubset(finding.responders)
 
-    def _report(self, item: _Step, state: FileState | None) -> bool:
+    def _consume_item(self, item: _WorkItem, state: FileState | None) -> bool:
         """Consume an entry, and report its file if needed. Return False if the page is full."""
-        is_initial_scan = item.member == _FULL_SCAN and self._before.is_first_pass
+        is_initial_scan = item.member == _FULL_SCAN and self._position.is_first_pass
         if state is not None and not (is_initial_scan and state.is_deleted and self._skips_deleted):
             earlier_report = self.reports.get(item.file)
             if earlier_report is None and not self._remaining:
@@ -217,8 +217,8 @@ class PageBuilder:
                 self._remaining -= earlier_report is None
                 self.reports[item.file] = state, item.is_minor
         if item.member == _FULL_SCAN:
-            self._passed = item.file
-        self.has_moved = True
+            self._scan_key = item.file
+        self.has_advanced = True
         return True
 
     def is_read(self, member: str, file: bytes) -> bool:
@@ -226,23 +226,23 @@ class PageBuilder:
         log = self.logs.get(member)
         if log is None or not log.is_at_end or member in self.holders[file]:
             return False
-        return member not in self._passing or file <= self._before.passed
+        return member not in self._scanned_members or file <= self._position.passed
 
     def has_only_moved(self, file: bytes, state: FileState) -> bool:
         """Return True if a file appears only because of rebalancing, without a new write."""
-        position = self._before
+        position = self._position
         is_old = state.is_dated and state.touched_ms < max(
             position.skipped_ms, position.resolved_ms
         )
-        return is_old and file not in self._written and not self._takes_repeats
+        return is_old and file not in self._written_files and not self._allows_duplicates
 
     def is_void(self, file: bytes, owners: Set[str]) -> bool:
         """Return True if all owners logged only no-op deletes for this file.
 
         This requires the complete logs of all members, including any that just left.
         """
-        is_void = file not in self._changed and owners <= self.holders[file]
-        return is_void and self._has_all_entries and not self._takes_repeats
+        is_void = file not in self._changed_files and owners <= self.holders[file]
+        return is_void and self._has_all_entries and not self._allows_duplicates
 
     def is_known(
         self, state: FileState, witnesses: Set[str], is_majority: Callable[[Set[str]], bool]
@@ -254,32 +254,32 @@ class PageBuilder:
         another). Then a majority (`is_majority`) is needed until the state is below the watermark.
         """
         has_notes = state.version is not None and bool(state.version.notes)
-        is_resolved = state.touched_ms < self._before.resolved_ms and not self._takes_repeats
-        if is_resolved or (state.stamp > self._before.began and not has_notes):
+        is_resolved = state.touched_ms < self._position.resolved_ms and not self._allows_duplicates
+        if is_resolved or (state.stamp > self._position.began and not has_notes):
             return bool(witnesses)
         return is_majority(witnesses)
 
     @property
     def unread_ms(self) -> int:
         """The time since which writes may not have been reported to the consumer."""
-        position = self._before
+        position = self._position
         return max(position.skipped_ms, position.resolved_ms, position.since_ms - ARRIVAL_MS)
 
     @property
     def is_blocked(self) -> bool:
         """True if a log or the full scan is blocked by an unreadable file."""
-        return bool(self._unread)
+        return bool(self._blockers)
 
     @property
     def is_complete(self) -> bool:
         """True if the page has consumed all entries of all members."""
-        return self._has_all_entries and not (self._unread or self._steps)
+        return self._has_all_entries and not (self._blockers or self._pending)
 
     def read_ahead_position(self, cursor: Position) -> Position:
         """Return the position for reading past unreadable files, given the regular cursor."""
         offsets = {
             tag_of(name): cursor.read.get(ahead_tag_of(name), cursor.read[tag_of(name)])
-            for name in self._unread
+            for name in self._blockers
             if name != _FULL_SCAN
         }
         return msgspec.structs.replace(cursor, read=offsets, passing=frozenset())
@@ -288,7 +288,7 @@ class PageBuilder:
         """Return the cursor with updated read-ahead offsets, and whether more entries remain."""
         ahead_position, has_more = self.finish(sequence, cursor.since_ms)
         ahead_offsets = {
-            ahead_tag_of(name): ahead_position.read[tag_of(name)] for name in self._news
+            ahead_tag_of(name): ahead_position.read[tag_of(name)] for name in self._member_reports
         }
         return msgspec.structs.replace(
             cursor, read=cursor.read | ahead_offsets, order=sequence
@@ -296,11 +296,11 @@ class PageBuilder:
 
     def finish(self, sequence: int, now_ms: int) -> tuple[Position, bool]:
         """Return the position after the page, and whether more is available immediately."""
-        old_position = self._before
-        first_unread = dict(self._unread)
-        for item in self._steps:
+        old_position = self._position
+        first_unread = dict(self._blockers)
+        for item in self._pending:
             first_unread.setdefault(item.member, item)
-        tags = {tag_of(name) for name in self._members if name not in self._news}
+        tags = {tag_of(name) for name in self._members if name not in self._member_reports}
         # An unresponsive member drops out of the current scan, and is scanned later.
         offsets = {
             tag: n for tag, n in old_position.read.items() if tag in tags - old_position.passing
@@ -308,23 +308,25 @@ class PageBuilder:
         times_ms = [now_ms]
         for name, log in self.logs.items():
             offsets[tag_of(name)] = (
-                self._last_before(first_unread[name]) if name in first_unread else log.last
+                self._offset_before(first_unread[name]) if name in first_unread else log.last
             )
             if name in first_unread or not log.is_at_end:
                 times_ms.append(
-                    (first_unread[name].number if name in first_unread else log.last)
-                    // NUMBERS_A_MS
+                    (first_unread[name].offset if name in first_unread else log.last)
+                    // OFFSETS_PER_MS
                 )
-        scanned_members = self._passing
-        scan_key = self._passed
+        scanned_members = self._scanned_members
+        scan_key = self._scan_key
         is_first_pass = old_position.is_first_pass
         if _FULL_SCAN not in first_unread and not any(
-            self._news[name].has_more_files for name in scanned_members
+            self._member_reports[name].has_more_files for name in scanned_members
         ):
-            scanned_members = self.strangers
+            scanned_members = self.unresumable_members
             scan_key = b""
             is_first_pass = False
-            offsets.update({tag_of(name): self._news[name].log.last for name in scanned_members})
+            offsets.update(
+                {tag_of(name): self._member_reports[name].log.last for name in scanned_members}
+            )
         for name in sorted(self._members):
             ahead_offset = old_position.read.get(ahead_tag_of(name), 0)
             if ahead_offset > offsets.get(tag_of(name), ahead_offset):
@@ -341,7 +343,9 @@ class PageBuilder:
         unfinished_members += [_FULL_SCAN] if scanned_members else []
         if unfinished_members:
             offsets |= {
-                tag: n for tag, n in self._departed.items() if tag not in old_position.passing
+                tag: n
+                for tag, n in self._departed_offsets.items()
+                if tag not in old_position.passing
             }
         position = Position(
             old_position.bucket_id,
@@ -353,19 +357,20 @@ class PageBuilder:
             scan_key,
             is_first_pass,
             old_position.skipped_ms,
-            old_position.resolved_ms if unfinished_members else self._resolve(now_ms),
+            old_position.resolved_ms if unfinished_members else self._compute_watermark(now_ms),
         )
-        return position, any(name not in self._unread for name in unfinished_members)
+        return position, any(name not in self._blockers for name in unfinished_members)
 
-    def _resolve(self, now_ms: int) -> int:
+    def _compute_watermark(self, now_ms: int) -> int:
         """Return the watermark for a consumer that has read all logs to the end."""
         watermarks = [
-            self._news[name].resolved_ms if name in self.logs else 0 for name in self._members
+            self._member_reports[name].resolved_ms if name in self.logs else 0
+            for name in self._members
         ]
-        return max(self._before.resolved_ms, min([now_ms, *watermarks]))
+        return max(self._position.resolved_ms, min([now_ms, *watermarks]))
 
-    def _last_before(self, item: _Step) -> int:
+    def _offset_before(self, item: _WorkItem) -> int:
         """Return the log offset just before this entry."""
         entries = self.logs[item.member].entries
-        earlier_offsets = [offset for offset, _, _ in entries if offset < item.number]
-        return earlier_offsets[-1] if earlier_offsets else self._before.read[tag_of(item.member)]
+        earlier_offsets = [offset for offset, _, _ in entries if offset < item.offset]
+        return earlier_offsets[-1] if earlier_offsets else self._position.read[tag_of(item.member)]

@@ -14,7 +14,7 @@ from dynamo.errors import BadRequest
 TAG_BYTES = 6
 _NUMBER_BYTES = 7
 _ITEM_BYTES = TAG_BYTES + _NUMBER_BYTES
-_CHECK_BYTES = 4
+_CHECKSUM_BYTES = 4
 
 ORDER_MAX = 2**53
 """Upper bound on sequence numbers, so that JavaScript can represent them exactly."""
@@ -72,19 +72,19 @@ def ahead_tag_of(member: str) -> bytes:
     return tag_of("\0" + member)
 
 
-_TIMES = ahead_tag_of(""), ahead_tag_of("\0")
+_TIME_TAGS = ahead_tag_of(""), ahead_tag_of("\0")
 """Cursor keys for `skipped_ms` and `resolved_ms`. Release 0.3 ignores them as unknown members."""
 
-_Packed = tuple[bytes, int, int, int, bytes, bytes, bytes, bool]
+_PackedPosition = tuple[bytes, int, int, int, bytes, bytes, bytes, bool]
 
 
 def encode_position(position: Position, scope: Scope) -> str:
     """Encode a position as a URL-safe cursor."""
     marks: tuple[list[bytes], list[bytes]] = [], []
-    times = zip(_TIMES, (position.skipped_ms, position.resolved_ms), strict=True)
+    times = zip(_TIME_TAGS, (position.skipped_ms, position.resolved_ms), strict=True)
     for tag, number in (*position.read.items(), *times):
         marks[tag in position.passing].append(tag + number.to_bytes(_NUMBER_BYTES))
-    packed: _Packed = (
+    packed: _PackedPosition = (
         position.bucket_id,
         position.began,
         position.since_ms,
@@ -102,8 +102,8 @@ def decode_position(cursor: str, scope: Scope) -> Position:
     """Decode a cursor. Raise `BadRequest` if it is malformed or belongs to another scope."""
     try:
         cursor_bytes = base64.b64decode(cursor + "==", altchars=b"-_")
-        data = cursor_bytes[:-_CHECK_BYTES]
-        if cursor_bytes[-_CHECK_BYTES:] != _checksum(data, scope):
+        data = cursor_bytes[:-_CHECKSUM_BYTES]
+        if cursor_bytes[-_CHECKSUM_BYTES:] != _checksum(data, scope):
             raise ValueError("The checksum is wrong.")
         (
             bucket_id,
@@ -114,7 +114,7 @@ def decode_position(cursor: str, scope: Scope) -> Position:
             scan_marks,
             scan_key,
             is_first_pass,
-        ) = msgspec.msgpack.decode(data, type=_Packed)
+        ) = msgspec.msgpack.decode(data, type=_PackedPosition)
         if not 0 <= sequence < ORDER_MAX or min(start_stamp, since_ms) < 0:
             raise ValueError("A number is out of its range.")
     except (ValueError, msgspec.MsgspecError):
@@ -122,9 +122,9 @@ def decode_position(cursor: str, scope: Scope) -> Position:
             "bad_position",
             "after must be 0, or `next` from an earlier response with the same prefix.",
         ) from None
-    offsets = _unpack(log_marks + scan_marks)
-    scan_tags = frozenset(_unpack(scan_marks))
-    times = [offsets.pop(tag, 0) for tag in _TIMES]
+    offsets = _unpack_offsets(log_marks + scan_marks)
+    scan_tags = frozenset(_unpack_offsets(scan_marks))
+    times = [offsets.pop(tag, 0) for tag in _TIME_TAGS]
     return Position(
         bucket_id,
         start_stamp,
@@ -138,7 +138,7 @@ def decode_position(cursor: str, scope: Scope) -> Position:
     )
 
 
-def _unpack(marks: bytes) -> dict[bytes, int]:
+def _unpack_offsets(marks: bytes) -> dict[bytes, int]:
     return {
         marks[start : start + TAG_BYTES]: int.from_bytes(
             marks[start + TAG_BYTES : start + _ITEM_BYTES]
@@ -148,4 +148,4 @@ def _unpack(marks: bytes) -> dict[bytes, int]:
 
 
 def _checksum(data: bytes, scope: Scope) -> bytes:
-    return zlib.crc32(data, zlib.crc32(msgspec.msgpack.encode(scope))).to_bytes(_CHECK_BYTES)
+    return zlib.crc32(data, zlib.crc32(msgspec.msgpack.encode(scope))).to_bytes(_CHECKSUM_BYTES)

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from statistics import median_low
 
-from dynamo.features.feed.rules.entries import NUMBERS_A_MS
+from dynamo.features.feed.rules.entries import OFFSETS_PER_MS
 from dynamo.features.feed.rules.page import MemberNews
 from dynamo.kernel.hosts import host_of
 
-RAISE_MAX = 1000 * NUMBERS_A_MS
+RAISE_MAX = 1000 * OFFSETS_PER_MS
 """Limit on how far one page raises the members' sequence number, since cursors can be forged."""
 
 
@@ -26,7 +26,7 @@ def allocate_sequence_numbers(
     """
     clocks_ms = {host_of(name): report.now_ms for name, report in reports.items()}
     high_water_mark = max(
-        median_low(clocks_ms.values()) * NUMBERS_A_MS,
+        median_low(clocks_ms.values()) * OFFSETS_PER_MS,
         *(report.order for report in reports.values()),
     )
     first_sequence = max(high_water_mark, after) + 1

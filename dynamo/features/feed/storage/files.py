@@ -28,7 +28,7 @@ def newest_versions(view: View, bucket_id: bytes, file: bytes) -> tuple[tuple[st
         return ()
 
     def iter_versions() -> Iterator[tuple[str, Record]]:
-        for key, _ in islice(row_keys.walk(view, RECORDS, bucket_id, start), VERSIONS_MAX):
+        for key, _ in islice(row_keys.walk_keys(view, RECORDS, bucket_id, start), VERSIONS_MAX):
             if not key.startswith(start):
                 return
             yield key[len(start) :].decode(), record_rows.load_owned(view, bucket_id, key).strip()
@@ -43,7 +43,7 @@ def next_files(
     files: list[bytes] = []
     start = max(after + b"\1", prefix)
     while len(files) < limit:
-        key, _ = next(row_keys.walk(view, RECORDS, bucket_id, start), (None, None))
+        key, _ = next(row_keys.walk_keys(view, RECORDS, bucket_id, start), (None, None))
         if key is None or not key.startswith(prefix):
             break
         files.append(key.partition(b"\0")[0])

@@ -15,13 +15,13 @@ from msgspec.structs import replace
 
 from dynamo.errors import Corrupt
 from dynamo.features.feed.rules.entries import (
-    NUMBERS_A_MS,
-    Entry,
+    OFFSETS_PER_MS,
+    LogEntry,
     LogExcerpt,
     LogRow,
+    classify_change,
     file_of,
     is_void,
-    weigh_change,
 )
 from dynamo.features.feed.rules.position import Scope
 from dynamo.features.feed.rules.replica_states import VERSIONS
@@ -67,7 +67,7 @@ def append_changes(
         void_indexes: list[int] = []
         for (_, key, old, new), is_pulled in bucket_changes:
             file = file_of(key)
-            significance = weigh_change(old, new)
+            significance = classify_change(old, new)
             if file and significance != "none":
                 if significance == "minor" or _is_old_version_deleted(
                     txn, bucket_id, key, old, new
@@ -82,7 +82,7 @@ def append_changes(
             entries = LogRow(
                 0, tuple(files), tuple(minor_indexes), tuple(pulled_indexes), tuple(void_indexes)
             )
-            _append(txn, bucket_id, now_ms, entries)
+            _append_row(txn, bucket_id, now_ms, entries)
 
 
 def _is_old_version_deleted(
@@ -104,13 +104,13 @@ def _is_old_version_deleted(
 def begin_log(txn: Transaction, bucket_id: bytes, now_ms: int) -> int:
     """Create a bucket's log, or continue after a corrupt tail. Return the last row's number."""
     raise_format(txn, FORMAT)
-    return intact_end(txn, bucket_id) or _append(txn, bucket_id, now_ms, LogRow(0))
+    return intact_end(txn, bucket_id) or _append_row(txn, bucket_id, now_ms, LogRow(0))
 
 
-def _append(txn: Transaction, bucket_id: bytes, now_ms: int, entries: LogRow) -> int:
-    previous = _last_number(txn, bucket_id)
-    number = max(previous, now_ms * NUMBERS_A_MS) + max(len(entries.files), 1)
-    row = _row(bucket_id, number)
+def _append_row(txn: Transaction, bucket_id: bytes, now_ms: int, entries: LogRow) -> int:
+    previous = _last_offset(txn, bucket_id)
+    number = max(previous, now_ms * OFFSETS_PER_MS) + max(len(entries.files), 1)
+    row = _row_key(bucket_id, number)
     head = bucket_id + _HEAD
     txn.put(FEEDS, row, FEED_ROW.encode(row, replace(entries, previous=previous)))
     txn.put(FEEDS, head, FEED_ROW.encode(head, LogRow(number)))
@@ -126,13 +126,13 @@ def drop_rows(txn: Transaction, rows: Iterable[bytes]) -> None:
 
 
 def logged_buckets(view: View) -> Iterator[bytes]:
-    return row_keys.bases_in(view, FEEDS)
+    return row_keys.scan_bases(view, FEEDS)
 
 
 def old_rows(view: View, bucket_id: bytes, before_ms: int) -> list[bytes]:
     """Return a batch of log rows older than `before_ms`, always sparing the last row."""
-    stop = min(max(before_ms, 0) * NUMBERS_A_MS, _last_number(view, bucket_id))
-    rows = view.scan(FEEDS, bucket_id, _row(bucket_id, stop))
+    stop = min(max(before_ms, 0) * OFFSETS_PER_MS, _last_offset(view, bucket_id))
+    rows = view.scan(FEEDS, bucket_id, _row_key(bucket_id, stop))
     return [row for row, _ in islice(rows, DROPPED_MAX)]
 
 
@@ -144,9 +144,9 @@ def all_rows(view: View, bucket_id: bytes) -> list[bytes]:
 
 def intact_end(view: View, bucket_id: bytes) -> int:
     """Return the number of a log's last row. 0 if there is no log, or if its end is damaged."""
-    last_offset = _last_number(view, bucket_id)
+    last_offset = _last_offset(view, bucket_id)
     with suppress(Corrupt):
-        row = _row(bucket_id, last_offset)
+        row = _row_key(bucket_id, last_offset)
         FEED_ROW.decode(row, view.get(FEEDS, row) or b"")
         return last_offset
     return 0
@@ -160,11 +160,11 @@ def read_log(
     Return None if there may be a gap, because entries expired, are corrupt or were lost with a
     disk.
     """
-    end_offset = _last_number(view, bucket_id)
+    end_offset = _last_offset(view, bucket_id)
     last_offset = after
     if not after or after > end_offset:
         return None
-    entries: list[Entry] = []
+    entries: list[LogEntry] = []
     pulled_offsets: list[int] = []
     void_offsets: list[int] = []
     scanned_count = 0
@@ -180,7 +180,7 @@ def read_log(
         )
 
     for row_key, data in view.scan(
-        FEEDS, _row(bucket_id, after + 1), _row(bucket_id, end_offset + 1)
+        FEEDS, _row_key(bucket_id, after + 1), _row_key(bucket_id, end_offset + 1)
     ):
         try:
             row = FEED_ROW.decode(row_key, data)
@@ -208,7 +208,7 @@ def read_log(
     return make_excerpt(last_offset) if last_offset == end_offset else None
 
 
-def _last_number(view: View, bucket_id: bytes) -> int:
+def _last_offset(view: View, bucket_id: bytes) -> int:
     """Return the offset of a log's last entry, or 0 if its head row is missing or corrupt."""
     head = bucket_id + _HEAD
     try:
@@ -217,5 +217,5 @@ def _last_number(view: View, bucket_id: bytes) -> int:
         return 0
 
 
-def _row(bucket_id: bytes, number: int) -> bytes:
+def _row_key(bucket_id: bytes, number: int) -> bytes:
     return bucket_id + number.to_bytes(8)

@@ -8,9 +8,9 @@ from typing import Any, BinaryIO
 import click
 
 from dynamo.client.command_aliases import AliasGroup
-from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.login import FILE_BYTES_MAX, read_ca
-from dynamo.client.node_client import NodeClient, quoted
+from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.client.option_types import DURATION
 from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes
 from dynamo.client.terminal import print_table
@@ -35,7 +35,7 @@ _FILE: dict[str, Any] = {"type": click.File("rb"), "callback": _read_file, "meta
 
 
 def fetch_issuers(client: NodeClient) -> list[Json]:
-    issuers: list[Json] = client.ask("GET", "/v1/issuers").json()["issuers"]
+    issuers: list[Json] = client.request("GET", "/v1/issuers").json()["issuers"]
     return issuers
 
 
@@ -69,8 +69,8 @@ def add(session: Session, name: str, url: str, ca: str | None, **options: Any) -
     body = {field: value for field, value in options.items() if value}
     body |= {"url": url, "ca": read_ca(ca) if ca else ""}
     client = session.client()
-    issuers = client.ask("GET", "/v1/issuers").json()["issuers"]
-    response = client.ask("PUT", f"/v1/issuers/{quoted(name)}", body=body)
+    issuers = client.request("GET", "/v1/issuers").json()["issuers"]
+    response = client.request("PUT", f"/v1/issuers/{quote_segment(name)}", body=body)
     was_limited = any(issuer["name"] == name and issuer.get("max_session") for issuer in issuers)
     if was_limited and "max_session" not in body:
         warn("Its sessions are no longer shortened. To keep that, repeat this with --max-session.")
@@ -79,7 +79,7 @@ def add(session: Session, name: str, url: str, ca: str | None, **options: Any) -
         message = (
             f"The issuer {name} was updated, and keeps {format_count(len(rules), 'trust rule')}."
         )
-    session.print_or_say(response, message)
+    session.report_result(response, message)
 
 
 @command.command("ls")
@@ -87,11 +87,11 @@ def add(session: Session, name: str, url: str, ca: str | None, **options: Any) -
 def list_issuers(session: Session) -> None:
     """List the issuers and their trust rules."""
     client = session.client()
-    response = client.ask("GET", "/v1/issuers")
+    response = client.request("GET", "/v1/issuers")
     issuers = response.json()["issuers"]
     if session.as_json or not issuers:
         advice = "There are no issuers. Add one with `dynamo issuer add`."
-        session.print_or_say(response, "" if issuers else advice)
+        session.report_result(response, "" if issuers else advice)
         return
     rows = [
         (
@@ -131,14 +131,16 @@ def log_out(session: Session, name: str, subject: str) -> None:
     subject begins with a hyphen, put `--` before it.
     """
     client = session.client()
-    response = client.ask("POST", f"/v1/issuers/{quoted(name)}/logout", body={"subject": subject})
+    response = client.request(
+        "POST", f"/v1/issuers/{quote_segment(name)}/logout", body={"subject": subject}
+    )
     key_ids = response.json()["keys"]
     message = f"Any sessions of the subject {subject!r} at {name} have ended. "
     if key_ids:
         message += "They may know the secrets of these keys, so rotate or remove them."
     else:
         message += "No key records them as its author."
-    session.print_or_say(response, message)
+    session.report_result(response, message)
     for skipped_issuer in response.json()["skipped_issuers"]:
         warn(
             f"The issuer {skipped_issuer} was skipped. It has the same URL, but no signing key "
@@ -159,8 +161,8 @@ def remove(session: Session, name: str, yes: bool) -> None:
     client = session.client()
     issuer = next((issuer for issuer in fetch_issuers(client) if issuer["name"] == name), None)
     if issuer is None:
-        raise Failure(f"There is no issuer {printable(name)}.", NOT_THERE)
+        raise Failure(f"There is no issuer {printable(name)}.", EXIT_NOT_FOUND)
     if issuer["rules"]:
         rule_count = format_count(len(issuer["rules"]), "trust rule")
         confirm(f"Remove the issuer {name} with {rule_count}, and end its sessions?", yes)
-    client.ask("DELETE", f"/v1/issuers/{quoted(name)}")
+    client.request("DELETE", f"/v1/issuers/{quote_segment(name)}")

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 import click
 
-from dynamo.client.failure import NOT_THERE, Failure
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.session import Session, warn, with_cluster
 from dynamo.features.access.commands.key_lookup import Json, find_key
 from dynamo.features.identity.commands.issuer import fetch_issuers
@@ -67,10 +67,10 @@ def trust(
     parent = None if key is None else find_key(client, key)
     key_id = None if parent is None else parent["id"]
     body = {"issuer": issuer, "claims": claims, "key_id": key_id, "admin": admin}
-    response = client.ask("POST", "/v1/trust-rules", body=body)
+    response = client.request("POST", "/v1/trust-rules", body=body)
     rule = response.json()
-    session.print_or_say(response, f"The trust rule has the ID {rule['id']}.")
-    access = client.ask("GET", "/v1/access").json()
+    session.report_result(response, f"The trust rule has the ID {rule['id']}.")
+    access = client.request("GET", "/v1/access").json()
     if access["access"] == "open":
         warn("Trust rules have no effect until you set `access: keys`.")
     issuers = fetch_issuers(client)
@@ -86,7 +86,7 @@ def trust(
     if access["s3"] is None:
         warn("This node has no S3 port, which STS needs. Set listen.s3.")
         return
-    url = f"{urlsplit(client.nodes.current).scheme}://{access['s3']}"
+    url = f"{urlsplit(client.nodes.current_url).scheme}://{access['s3']}"
     for service in ("STS", "S3"):
         click.echo(f"AWS_ENDPOINT_URL_{service}={shlex.quote(url)}")
     click.echo("If clients connect through a load balancer, use its S3 address.", err=True)
@@ -107,8 +107,8 @@ def untrust(session: Session, rule: str) -> None:
         for trust_rule in issuer["rules"]
     ):
         message = f"There is no trust rule {printable(rule)}. `dynamo issuer ls` lists their IDs."
-        raise Failure(message, NOT_THERE)
-    client.ask("DELETE", f"/v1/trust-rules/{rule}")
+        raise Failure(message, EXIT_NOT_FOUND)
+    client.request("DELETE", f"/v1/trust-rules/{rule}")
 
 
 SUBCOMMANDS = (trust, untrust)

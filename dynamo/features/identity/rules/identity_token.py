@@ -10,8 +10,8 @@ from typing import Annotated, Any
 import attrs
 import msgspec
 
-from dynamo.errors import AccessDenied, NotOffered
-from dynamo.features.identity.rules.trust import SHOWN_CHARS_MAX, Claims
+from dynamo.errors import AccessDenied, UnsupportedFeature
+from dynamo.features.identity.rules.trust import QUOTED_CHARS_MAX, Claims
 from dynamo.text.timestamps import timestamp
 
 ALGORITHMS = (
@@ -92,7 +92,7 @@ class IdentityToken:
         jwt = _import_jwt()
         verifier = jwt.PyJWS(options={"enforce_minimum_key_length": True})
         verifier.register_algorithm("Ed25519", jwt.get_algorithm_by_name("EdDSA"))
-        algorithm = _generalize(self.algorithm)
+        algorithm = _normalize_algorithm(self.algorithm)
         for key in self.select_keys(keys):
             with suppress(jwt.PyJWTError):
                 if key.get("alg", algorithm) != algorithm:
@@ -151,7 +151,7 @@ def parse_key_set(data: bytes) -> list[SigningKey]:
         can_verify = "verify" in str(operations) or "sign" in str(operations)
         if is_accepted and can_verify and jwk.get("use", "sig") == "sig":
             if "alg" in key:
-                key["alg"] = _generalize(key["alg"])
+                key["alg"] = _normalize_algorithm(key["alg"])
             with suppress(jwt.PyJWTError):
                 public_key = jwt.PyJWK(key)
                 if not public_key.Algorithm.check_key_length(public_key.key):
@@ -168,14 +168,14 @@ def have_common_key(first_keys: Iterable[SigningKey], second_keys: Iterable[Sign
     return not public_numbers(first_keys).isdisjoint(public_numbers(second_keys))
 
 
-def _generalize(algorithm: str) -> str:
+def _normalize_algorithm(algorithm: str) -> str:
     """PyJWT knows Ed25519 (RFC 9864) only by its older name."""
     return "EdDSA" if algorithm == "Ed25519" else algorithm
 
 
 def quote_value(value: object) -> str:
     """Format untrusted JSON for a message."""
-    return repr(value)[:SHOWN_CHARS_MAX]
+    return repr(value)[:QUOTED_CHARS_MAX]
 
 
 def bad_token(detail: str) -> AccessDenied:
@@ -187,7 +187,7 @@ def _import_jwt() -> ModuleType:
     try:
         import jwt
     except ImportError:
-        raise NotOffered(
+        raise UnsupportedFeature(
             "This node cannot load PyJWT. Install dynamo-node with its dependencies, and restart "
             "the node."
         ) from None

@@ -23,31 +23,35 @@ class QualifierIndex:
         for rule in rules:
             for key_id in (rule.key_id, None):
                 trusted_providers[key_id].add(issuers[rule.issuer].provider)
-        self._of_issuers = {name: qualifiers[issuer.provider] for name, issuer in issuers.items()}
-        self._of_providers = qualifiers
-        self._trusted = trusted_providers
-        self._shared: dict[str | None, frozenset[str]] = {}
+        self._qualifiers_by_issuer = {
+            name: qualifiers[issuer.provider] for name, issuer in issuers.items()
+        }
+        self._qualifiers_by_provider = qualifiers
+        self._providers_by_key = trusted_providers
+        self._shared_by_key: dict[str | None, frozenset[str]] = {}
         for key_id, providers in trusted_providers.items():
             counts = Counter(name for provider in providers for name in qualifiers[provider])
-            self._shared[key_id] = frozenset(name for name in counts if counts[name] > 1)
+            self._shared_by_key[key_id] = frozenset(name for name in counts if counts[name] > 1)
 
     def is_known(self, qualifier: str) -> bool:
-        return any(qualifier in names for names in self._of_issuers.values())
+        return any(qualifier in names for names in self._qualifiers_by_issuer.values())
 
     def list_shared(self, key_id: str | None) -> frozenset[str]:
-        return self._shared.get(key_id, frozenset())
+        return self._shared_by_key.get(key_id, frozenset())
 
     def list_providers(self, qualifier: str, key_id: str | None) -> frozenset[Provider]:
-        trusted_providers = self._trusted.get(key_id, ())
+        trusted_providers = self._providers_by_key.get(key_id, ())
         return frozenset(
-            provider for provider in trusted_providers if qualifier in self._of_providers[provider]
+            provider
+            for provider in trusted_providers
+            if qualifier in self._qualifiers_by_provider[provider]
         )
 
     def qualify(self, person: Person, key_id: str | None) -> Person:
         """Return a person with the qualifiers that apply to their session of an access key."""
         return replace(
             person,
-            qualifiers=self._of_issuers[person.issuer_name],
+            qualifiers=self._qualifiers_by_issuer[person.issuer_name],
             shared_in_key=self.list_shared(key_id),
             shared_in_cluster=self.list_shared(None),
         )

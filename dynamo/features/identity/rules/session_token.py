@@ -63,10 +63,12 @@ def derive_secret(sealing_key: bytes, session_id: str, parent_secret: str) -> st
 
 def seal_token(sealing_key: bytes, content: TokenContent, facts: LoginFacts | None) -> str:
     """Omit the largest claims while the token is longer than `TOKEN_CHARS_MAX`."""
-    packed_content = _pack(content)
+    packed_content = _compress_part(content)
     while True:
-        plaintext = packed_content if facts is None else packed_content + _pack(facts)
-        token = _encode(_cipher(sealing_key, content.session.id).encrypt(_NONCE, plaintext, None))
+        plaintext = packed_content if facts is None else packed_content + _compress_part(facts)
+        token = _encode_token(
+            _make_cipher(sealing_key, content.session.id).encrypt(_NONCE, plaintext, None)
+        )
         if len(token) <= TOKEN_CHARS_MAX or facts is None or not facts.claims:
             return token
         smaller_claims = sorted(facts.claims.items(), key=lambda claim: sum(map(len, claim[1])))[
@@ -81,10 +83,10 @@ def open_token(
     """Return None unless the token was sealed with this key, for this session."""
     try:
         ciphertext = base64.urlsafe_b64decode(token + "==")
-        if _encode(ciphertext) != token:  # The decoder skips invalid characters.
+        if _encode_token(ciphertext) != token:  # The decoder skips invalid characters.
             return None
         stream = zlib.decompressobj()
-        plaintext = _cipher(sealing_key, session_id).decrypt(_NONCE, ciphertext, None)
+        plaintext = _make_cipher(sealing_key, session_id).decrypt(_NONCE, ciphertext, None)
         content = _decoder.decode(stream.decompress(plaintext))
         if stream.unused_data:
             return content, _facts_decoder.decode(zlib.decompress(stream.unused_data))
@@ -102,14 +104,14 @@ def _correct_subject(content: TokenContent) -> TokenContent:
     return replace(content, session=replace(session, subject=match[1]))
 
 
-def _pack(part: TokenContent | LoginFacts) -> bytes:
+def _compress_part(part: TokenContent | LoginFacts) -> bytes:
     return zlib.compress(msgspec.msgpack.encode(part))
 
 
-def _cipher(sealing_key: bytes, session_id: str) -> ChaCha20Poly1305:
+def _make_cipher(sealing_key: bytes, session_id: str) -> ChaCha20Poly1305:
     context = f"session token\0{session_id}"
     return ChaCha20Poly1305(hmac.digest(sealing_key, context.encode(), "sha256"))
 
 
-def _encode(ciphertext: bytes) -> str:
+def _encode_token(ciphertext: bytes) -> str:
     return base64.urlsafe_b64encode(ciphertext).decode().rstrip("=")

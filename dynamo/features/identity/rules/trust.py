@@ -28,7 +28,7 @@ LOGOUT_PREFIX = ADMIN + "/logout/"
 LOGOUTS_MAX = 20_000
 """Maximum logout entries. A logout has one for the provider, and one for each of its names."""
 
-SHOWN_CHARS_MAX = 300
+QUOTED_CHARS_MAX = 300
 
 Claims = Mapping[str, Any]
 
@@ -87,7 +87,7 @@ class Issuer(msgspec.Struct, frozen=True, array_like=True):
     def find_admission(self, client: str) -> str | None:
         return self.admissions.get(client, "") if client in self.clients else None
 
-    def succeed(self, old_issuer: Issuer) -> Issuer:
+    def inherit_from(self, old_issuer: Issuer) -> Issuer:
         """Return these settings as a change of `old_issuer`, which keeps its rules and sessions."""
         old_admissions = {client: old_issuer.find_admission(client) for client in self.clients}
         admissions = {
@@ -117,7 +117,7 @@ class TrustRule(msgspec.Struct, frozen=True, array_like=True):
 
     def matches(self, claims: Claims) -> bool:
         return all(
-            any(_matches(pattern, value) for value in find_claim(claims, name))
+            any(_matches_wildcard(pattern, value) for value in find_claim(claims, name))
             for name, pattern in self.claims.items()
         )
 
@@ -126,7 +126,7 @@ decode_issuer = msgspec.msgpack.Decoder(Issuer).decode
 decode_rule = msgspec.msgpack.Decoder(TrustRule).decode
 
 
-def _matches(pattern: str, value: str) -> bool:
+def _matches_wildcard(pattern: str, value: str) -> bool:
     """Match a pattern in which only `*` is special."""
     return fnmatchcase(value, re.sub(r"[?[]", r"[\g<0>]", pattern))
 
@@ -158,7 +158,7 @@ def describe_claims(
     """Describe the claims that the rules test, without revealing the values that they expect."""
     parts = []
     for name in sorted({"sub", *(name for rule in rules for name in rule.claims)}):
-        values = ", ".join(map(repr, find_claim(claims, name)))[:SHOWN_CHARS_MAX]
+        values = ", ".join(map(repr, find_claim(claims, name)))[:QUOTED_CHARS_MAX]
         absence = "unknown" if is_unknown(name) else "missing"
         reason = "not verified" if is_unverified(claims, name) else absence
         parts.append(f"{name} is {values or reason}")

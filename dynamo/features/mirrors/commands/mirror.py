@@ -11,39 +11,48 @@ from typing import Any
 import click
 
 from dynamo.client.command_aliases import AliasGroup
-from dynamo.client.failure import NOT_THERE, Failure
-from dynamo.client.node_client import NodeClient, quoted
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
+from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.client.option_types import SECONDS
-from dynamo.client.paths import BUCKET_NAME, STORED_PATH, read_path
+from dynamo.client.paths import BUCKET_NAME, STORED_PATH, parse_path
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
-from dynamo.client.terminal import Bar, print_table, print_text
-from dynamo.features.deliveries.rules.names import name_target
-from dynamo.features.deliveries.status_table import has_only_refused, name_refused, print_deliveries
-from dynamo.features.mirrors.commands.remote import KEY_VARIABLE, rate, read_remote, with_remote
+from dynamo.client.terminal import ProgressBar, print_table, print_text
+from dynamo.features.deliveries.rules.names import make_target_name
+from dynamo.features.deliveries.status_table import (
+    format_refused,
+    has_only_refused,
+    print_deliveries,
+)
+from dynamo.features.mirrors.commands.remote import (
+    KEY_VARIABLE,
+    format_bandwidth,
+    make_remote_body,
+    with_remote_options,
+)
 from dynamo.features.mirrors.commands.verify_report import (
     VerificationTotals,
-    compare,
     describe_decision,
     describe_repair,
     explain_difference,
-    path_of,
+    mirror_path,
+    run_verification,
 )
-from dynamo.text.phrases import format_count, names, printable, span
+from dynamo.text.phrases import format_count, printable, render_duration, render_names
 
 Json = Mapping[str, Any]
 
-ADD_S = 300.0
+ADD_TIMEOUT_S = 300.0
 """Request timeout for adding a mirror, which probes the target."""
 
-PAGE_S = 86400.0
+PAGE_TIMEOUT_S = 86400.0
 """Request timeout for verifying one page. A repair may upload large files."""
 
-POLL_S = 0.5
-QUIET_S = 2.0
+POLL_INTERVAL_S = 0.5
+QUIET_PERIOD_S = 2.0
 """How long a mirror must be idle to count as caught up, since the change feed lags slightly."""
 
 _DELETES = {"all": True, "markers": "markers", "none": False}
-_ABOUT_DELETES = {
+_DELETE_MESSAGES = {
     "copied": "Deletes are copied too.",
     "only markers": "Delete markers are copied too, but the target keeps deleted versions.",
     "not copied": "Deletes are not copied.",
@@ -65,7 +74,7 @@ def command() -> None:
     help="Which deletes to replicate. With `markers`, the target keeps deleted versions.  "
     "[default: all]",
 )
-@with_remote
+@with_remote_options
 @with_cluster
 def add(
     session: Session, place: str, target: str, no_deletes: bool, deletes: str | None, **options: Any
@@ -81,8 +90,8 @@ def add(
     if no_deletes and deletes not in (None, "none"):
         raise click.UsageError("Give either --no-deletes or --deletes.")
     deletes = "none" if no_deletes else deletes
-    client = session.client(ADD_S)
-    source = read_path(place)
+    client = session.client(ADD_TIMEOUT_S)
+    source = parse_path(place)
     match = re.fullmatch(r"((\w+://)?[^/]+)(?:/([^/]*)/?)?", target)
     if match is None:
         raise click.UsageError(
@@ -92,20 +101,22 @@ def add(
     remote = match[1]
     target_bucket = match[3] or source.bucket
     if match[2]:
-        client.ask("GET", f"/v1/buckets/{quoted(source.bucket)}")
-        remote_body = {**read_remote(remote, **options), "prefix": source.key}
+        client.request("GET", f"/v1/buckets/{quote_segment(source.bucket)}")
+        remote_body = {**make_remote_body(remote, **options), "prefix": source.key}
         remote = _add_remote(client, remote_body, f"{source.bucket}/{target_bucket}")
     elif any(value is not None for value in options.values()):
         raise click.UsageError(
             "--limit, --ca and --region require a URL. For a named remote, use `dynamo remote add`."
         )
     body: dict[str, Any] = {"remote": remote, "bucket": target_bucket, "prefix": source.key}
-    old_mirrors = {mirror["id"]: mirror for mirror in _find_all(client, source.bucket)}
+    old_mirrors = {mirror["id"]: mirror for mirror in _read_mirrors(client, source.bucket)}
     body |= {"deletes": _DELETES[deletes]} if deletes else {}
-    response = client.ask("POST", f"/v1/buckets/{quoted(source.bucket)}/mirrors", body=body)
+    response = client.request(
+        "POST", f"/v1/buckets/{quote_segment(source.bucket)}/mirrors", body=body
+    )
     new_mirror = response.json()
     message = f"{printable(place)} is now copied to {new_mirror['url']}."
-    message += f" {_ABOUT_DELETES[_name_deletes(new_mirror)]}"
+    message += f" {_DELETE_MESSAGES[_format_delete_policy(new_mirror)]}"
     if new_mirror["deletes"] and not old_mirrors.get(new_mirror["id"], new_mirror)["deletes"]:
         message += (
             " Files deleted earlier remain on the target until you run `dynamo mirror verify "
@@ -117,10 +128,10 @@ def add(
         message += " The target bucket is unversioned, so only current versions are copied."
     if new_mirror["id"] not in old_mirrors:
         message += _describe_target_only(new_mirror, _sample_differences(client, new_mirror))
-    session.print_or_say(response, f"{message} `dynamo mirror ls` shows the progress.")
+    session.report_result(response, f"{message} `dynamo mirror ls` shows the progress.")
 
 
-def _name_deletes(mirror: Json) -> str:
+def _format_delete_policy(mirror: Json) -> str:
     return (
         "copied" if mirror["deletes"] else "only markers" if mirror.get("markers") else "not copied"
     )
@@ -128,9 +139,9 @@ def _name_deletes(mirror: Json) -> str:
 
 def _add_remote(client: NodeClient, remote: Json, only_for: str) -> str:
     """Test and store a remote restricted to one mirror. Return its name."""
-    name = name_target(remote["url"], only_for)
+    name = make_target_name(remote["url"], only_for)
     try:
-        client.ask("PUT", f"/v1/remotes/{name}", body={**remote, "only_for": only_for})
+        client.request("PUT", f"/v1/remotes/{name}", body={**remote, "only_for": only_for})
     except Failure as failure:
         if (
             failure.code == "remote_failed"
@@ -146,13 +157,13 @@ def _add_remote(client: NodeClient, remote: Json, only_for: str) -> str:
 @command.command("ls")
 @click.argument("bucket", type=BUCKET_NAME, default="")
 @with_cluster
-def listed(session: Session, bucket: str) -> None:
+def list_mirrors(session: Session, bucket: str) -> None:
     """List mirrors and their replication lag."""
     client = session.client()
-    mirrors = _find_all(client, bucket)
+    mirrors = _read_mirrors(client, bucket)
     states = _read_states(client, mirrors)
     if session.as_json:
-        output = [{**mirror, "delivery": states.get(_name(mirror))} for mirror in mirrors]
+        output = [{**mirror, "delivery": states.get(_delivery_key(mirror))} for mirror in mirrors]
         click.echo(json.dumps({"mirrors": output}, ensure_ascii=False))
     elif not mirrors:
         click.echo(
@@ -164,7 +175,7 @@ def listed(session: Session, bucket: str) -> None:
                 *(mirror["id"], f"{mirror['bucket']}/{mirror['prefix']}"),
                 (mirror["url"] or f"no remote {mirror['remote']}")
                 + " (off)" * (not mirror["enabled"]),
-                *(_name_deletes(mirror), rate(mirror["bytes_per_second"])),
+                *(_format_delete_policy(mirror), format_bandwidth(mirror["bytes_per_second"])),
             )
             for mirror in mirrors
         ]
@@ -183,10 +194,10 @@ def listed(session: Session, bucket: str) -> None:
 def remove(session: Session, bucket: str, mirror_id: str) -> None:
     """Remove a mirror, keeping the target's files. ID is required if the bucket has several."""
     client = session.client()
-    mirror = _choose_one(client, bucket, mirror_id)
+    mirror = _select_mirror(client, bucket, mirror_id)
     # A 409 means that an earlier attempt of this request already removed the mirror.
-    response = client.ask("DELETE", path_of(mirror), accept=(409,))
-    session.print_or_say(response, "The mirror was removed. Files on the target are kept.")
+    response = client.request("DELETE", mirror_path(mirror), accept=(409,))
+    session.report_result(response, "The mirror was removed. Files on the target are kept.")
 
 
 @command.command("resume")
@@ -206,8 +217,8 @@ def resume(
     """
     if fetch and overwrite:
         raise click.UsageError("Give either --fetch or --overwrite.")
-    client = session.client(PAGE_S)
-    mirror = _choose_one(client, bucket, mirror_id)
+    client = session.client(PAGE_TIMEOUT_S)
+    mirror = _select_mirror(client, bucket, mirror_id)
     if not mirror["enabled"]:
         raise Failure("The mirror is disabled. Enable it with `dynamo mirror add`.")
     decision = "fetch" if fetch else "overwrite" if overwrite else None
@@ -216,10 +227,10 @@ def resume(
     elif decision:
         decision = None
         click.echo("No files on the target need a decision.", err=True)
-    response = client.ask("POST", f"{path_of(mirror)}/resume", body={"decision": decision})
+    response = client.request("POST", f"{mirror_path(mirror)}/resume", body={"decision": decision})
     activities = {"fetch": "fetching these files", "overwrite": "discarding the conflicting copies"}
     message = f"The mirror is now {activities.get(decision or '', 'rescanning all files')}."
-    session.print_or_say(response, f"{message} Run `dynamo mirror wait` to wait for completion.")
+    session.report_result(response, f"{message} Run `dynamo mirror wait` to wait for completion.")
 
 
 @command.command("verify")
@@ -237,29 +248,29 @@ def verify(
     Exits with status 1 if differences remain. Files still being replicated may be listed. --repair
     shows how many files it would overwrite or delete, and asks for confirmation.
     """
-    client = session.client(PAGE_S)
+    client = session.client(PAGE_TIMEOUT_S)
     totals = VerificationTotals()
-    mirrors = _choose(client, bucket, mirror_id)
+    mirrors = _select_mirrors(client, bucket, mirror_id)
     depth = "content" if content else "headers"
     for mirror in mirrors:
         if len(mirrors) > 1 and not session.as_json:
             click.echo(printable(f"Mirror {mirror['id']}, {mirror['url']}:"))
         if repair and (prompt := describe_repair(session, client, mirror)):
             confirm(prompt, yes)
-        for page in compare(session, client, mirror, depth, repair=repair):
-            totals.add(page)
+        for page in run_verification(session, client, mirror, depth, repair=repair):
+            totals.add_page(page)
             for difference in page["differences"]:
                 output = {"mirror": mirror["id"], **difference}
                 click.echo(
                     json.dumps(output) if session.as_json else explain_difference(difference)
                 )
-    message = totals.sum_up(has_read=content, has_repaired=repair)
-    if totals.left:
+    message = totals.format_summary(has_read=content, has_repaired=repair)
+    if totals.unresolved:
         raise Failure(message)
     states = _read_states(client, mirrors)
     for mirror in mirrors:
-        if states.get(_name(mirror), {}).get("omissions"):
-            client.ask("POST", f"{path_of(mirror)}/resume", body={"verified": True})
+        if states.get(_delivery_key(mirror), {}).get("omissions"):
+            client.request("POST", f"{mirror_path(mirror)}/resume", body={"verified": True})
     click.echo(message, err=True)
 
 
@@ -275,15 +286,19 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
     client = session.client()
     started_at = busy_at = timing.now()
     samples: list[tuple[Json, list[Json]]] = []
-    with Bar(timing) as bar:
+    with ProgressBar(timing) as bar:
         while True:
-            mirrors = [mirror for mirror in _choose(client, bucket, "") if mirror["enabled"]]
+            mirrors = [
+                mirror for mirror in _select_mirrors(client, bucket, "") if mirror["enabled"]
+            ]
             states = _read_states(client, mirrors)
-            reasons = [_waits_for(mirror, states.get(_name(mirror))) for mirror in mirrors]
+            reasons = [
+                _wait_reason(mirror, states.get(_delivery_key(mirror))) for mirror in mirrors
+            ]
             reason = next(filter(None, reasons), "")
             now = timing.now()
             busy_at = now if reason else busy_at
-            if now - busy_at >= QUIET_S:
+            if now - busy_at >= QUIET_PERIOD_S:
                 if samples:
                     break
                 samples = [(mirror, _sample_differences(client, mirror)) for mirror in mirrors]
@@ -295,19 +310,20 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
                 if not due_mirrors:
                     break
                 for mirror in due_mirrors:
-                    client.ask("POST", f"{path_of(mirror)}/resume", body={})
+                    client.request("POST", f"{mirror_path(mirror)}/resume", body={})
                 busy_at = timing.now()
             if reason and now - started_at >= timeout:
                 raise Failure(
-                    f"Replication is still incomplete after {span(now - started_at)}. {reason}"
+                    "Replication is still incomplete after "
+                    f"{render_duration(now - started_at)}. {reason}"
                 )
             bar.show(reason)
-            timing.sleep(POLL_S)
+            timing.sleep(POLL_INTERVAL_S)
     omissions = sorted(
         {omission for state in states.values() for omission in state.get("omissions", ())}
     )
     message = (
-        f"All files are copied, but some copies lack {names(omissions)}."
+        f"All files are copied, but some copies lack {render_names(omissions)}."
         if omissions
         else "All files are copied."
     )
@@ -323,10 +339,10 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
 def _sample_differences(client: NodeClient, mirror: Json) -> list[Json]:
     """Compare the first page of the source and target listings, and return the differences."""
     # Release 0.3 returns 400, and a key without read permission gets 403.
-    path = f"{path_of(mirror)}/verify"
+    path = f"{mirror_path(mirror)}/verify"
     body = {"depth": "listing"}
     return list(
-        client.ask("POST", path, body=body, accept=(400, 403)).json().get("differences", ())
+        client.request("POST", path, body=body, accept=(400, 403)).json().get("differences", ())
     )
 
 
@@ -347,7 +363,7 @@ def _describe_target_only(mirror: Json, differences: list[Json]) -> str:
     )
 
 
-def _waits_for(mirror: Json, state: Json | None) -> str:
+def _wait_reason(mirror: Json, state: Json | None) -> str:
     """Describe a mirror's pending work, or return "". Raise `Failure` if it needs an operator."""
     subject = f"The mirror of {mirror['bucket']} to {mirror['url']}"
     if state is None or state["state"] in ("unknown", "unserved"):
@@ -355,7 +371,7 @@ def _waits_for(mirror: Json, state: Json | None) -> str:
     if state.get("held") and not state["failing_since_ms"]:
         raise Failure(printable(f"{subject} needs a decision. {state['last_error']}"))
     if has_only_refused(state):
-        count, examples = name_refused(state)
+        count, examples = format_refused(state)
         raise Failure(
             printable(f"{subject} cannot copy {count}: {examples}. {state['last_error']}")
         )
@@ -367,30 +383,30 @@ def _waits_for(mirror: Json, state: Json | None) -> str:
     return "" if state["state"] == "current" else printable(f"{subject} has {file_count} to copy.")
 
 
-def _find_all(client: NodeClient, bucket: str) -> list[Json]:
+def _read_mirrors(client: NodeClient, bucket: str) -> list[Json]:
     """Return the mirrors of a bucket, or of all buckets if `bucket` is empty."""
     if bucket:
-        client.ask("GET", f"/v1/buckets/{quoted(bucket)}/deliveries")
-    mirrors = client.ask("GET", "/v1/mirrors").json()["mirrors"]
+        client.request("GET", f"/v1/buckets/{quote_segment(bucket)}/deliveries")
+    mirrors = client.request("GET", "/v1/mirrors").json()["mirrors"]
     return [mirror for mirror in mirrors if bucket in ("", mirror["bucket"])]
 
 
-def _choose(client: NodeClient, bucket: str, mirror_id: str) -> list[Json]:
+def _select_mirrors(client: NodeClient, bucket: str, mirror_id: str) -> list[Json]:
     """Return a bucket's mirrors, optionally filtered by id. Raise `Failure` if there are none."""
     mirrors = [
         mirror
-        for mirror in _find_all(client, bucket)
+        for mirror in _read_mirrors(client, bucket)
         if mirror_id in ("", mirror["id"], mirror["remote"])
     ]
     if not mirrors:
-        raise Failure("There is no such mirror. List them with `dynamo mirror ls`.", NOT_THERE)
+        raise Failure("There is no such mirror. List them with `dynamo mirror ls`.", EXIT_NOT_FOUND)
     return mirrors
 
 
-def _choose_one(client: NodeClient, bucket: str, mirror_id: str) -> Json:
-    mirrors = _choose(client, bucket, mirror_id)
+def _select_mirror(client: NodeClient, bucket: str, mirror_id: str) -> Json:
+    mirrors = _select_mirrors(client, bucket, mirror_id)
     if len(mirrors) > 1:
-        ids = printable(names([mirror["id"] for mirror in mirrors]))
+        ids = printable(render_names([mirror["id"] for mirror in mirrors]))
         raise click.UsageError(f"The bucket has several mirrors. Give the id of one: {ids}.")
     return mirrors[0]
 
@@ -400,12 +416,12 @@ def _read_states(client: NodeClient, mirrors: list[Json]) -> dict[tuple[str, str
     return {
         (bucket, delivery["id"]): delivery
         for bucket in dict.fromkeys(mirror["bucket"] for mirror in mirrors)
-        for delivery in client.ask("GET", f"/v1/buckets/{quoted(bucket)}/deliveries").json()[
-            "deliveries"
-        ]
+        for delivery in client.request(
+            "GET", f"/v1/buckets/{quote_segment(bucket)}/deliveries"
+        ).json()["deliveries"]
         if delivery["kind"] == "copy"
     }
 
 
-def _name(mirror: Json) -> tuple[str, str]:
+def _delivery_key(mirror: Json) -> tuple[str, str]:
     return mirror["bucket"], mirror["delivery"]

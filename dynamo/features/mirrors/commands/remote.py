@@ -10,20 +10,20 @@ from typing import Any
 import click
 
 from dynamo.client.command_aliases import AliasGroup
-from dynamo.client.failure import NOT_THERE, WRONG_USE, Failure
+from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.login import read_ca
-from dynamo.client.node_client import quoted
+from dynamo.client.node_client import quote_segment
 from dynamo.client.option_types import RATE
 from dynamo.client.session import Session, confirm, with_cluster, with_yes
 from dynamo.client.terminal import print_table
 from dynamo.text.keys import StoreKey, read_store_key
-from dynamo.text.phrases import MISSING, names, printable, size
+from dynamo.text.phrases import MISSING, printable, render_names, render_size
 
 KEY_VARIABLE = "DYNAMO_REMOTE_KEY"
 _VARIABLES = (KEY_VARIABLE, "DYNAMO_REMOTE_SESSION_TOKEN")
 
 
-def with_remote(subcommand: Callable[..., Any]) -> Callable[..., Any]:
+def with_remote_options(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     """Add the --region, --ca and --limit options to a subcommand."""
     limit_help = "Bandwidth limit per mirror and second, such as 10MB. 0 removes the limit."
     ca_help = "CA certificate of the target, if the nodes do not already trust it."
@@ -36,7 +36,9 @@ def with_remote(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     return subcommand
 
 
-def read_remote(url: str, region: str | None, ca: str | None, limit: int | None) -> dict[str, Any]:
+def make_remote_body(
+    url: str, region: str | None, ca: str | None, limit: int | None
+) -> dict[str, Any]:
     """Build the request body for a remote from the options that the user set."""
     body: dict[str, Any] = {"url": url}
     if key := _read_key():
@@ -62,18 +64,18 @@ def _read_key() -> StoreKey | None:
     try:
         key = read_store_key(key_text)
     except ValueError as error:
-        raise Failure(f"{KEY_VARIABLE} {error}.", WRONG_USE) from None
+        raise Failure(f"{KEY_VARIABLE} {error}.", EXIT_USAGE) from None
     if not "".join((*key, token)).isprintable():
         reason = (
             "The access key contains an invalid character, such as a line break. Copy it again."
         )
-        raise Failure(reason, WRONG_USE)
+        raise Failure(reason, EXIT_USAGE)
     return key._replace(session_token=key.session_token or token)
 
 
-def rate(bytes_per_second: int | None) -> str:
+def format_bandwidth(bytes_per_second: int | None) -> str:
     """Format a bandwidth limit."""
-    return f"{size(bytes_per_second)}/s" if bytes_per_second else MISSING
+    return f"{render_size(bytes_per_second)}/s" if bytes_per_second else MISSING
 
 
 @click.group(cls=AliasGroup)
@@ -84,7 +86,7 @@ def command() -> None:
 @command.command("add")
 @click.argument("name")
 @click.argument("url")
-@with_remote
+@with_remote_options
 @with_cluster
 def add(session: Session, name: str, url: str, **options: Any) -> None:
     """Add a remote for all buckets, or change its URL, access key or bandwidth limit.
@@ -93,26 +95,28 @@ def add(session: Session, name: str, url: str, **options: Any) -> None:
     for. Temporary credentials also need DYNAMO_REMOTE_SESSION_TOKEN. Every bucket owner can then
     write wherever that key can.
     """
-    body = read_remote(url, **options)
-    response = session.client().ask("PUT", f"/v1/remotes/{quoted(name)}", body=body)
-    session.print_or_say(
+    body = make_remote_body(url, **options)
+    response = session.client().request("PUT", f"/v1/remotes/{quote_segment(name)}", body=body)
+    session.report_result(
         response, f"To mirror a bucket to this remote, run:  dynamo mirror add BUCKET {name}"
     )
 
 
 @command.command("ls")
 @with_cluster
-def listed(session: Session) -> None:
+def list_remotes(session: Session) -> None:
     """List all remotes."""
-    response = session.client().ask("GET", "/v1/remotes")
+    response = session.client().request("GET", "/v1/remotes")
     remotes = response.json()["remotes"]
     if session.as_json or not remotes:
-        session.print_or_say(response, "There are no remotes. Create one with `dynamo remote add`.")
+        session.report_result(
+            response, "There are no remotes. Create one with `dynamo remote add`."
+        )
         return
     rows = [
         (
             *(remote["name"], remote["url"], remote["key_id"] or MISSING),
-            rate(remote["bytes_per_second"]),
+            format_bandwidth(remote["bytes_per_second"]),
             remote["only_for"].partition("/")[0] if remote["only_for"] else "all buckets",
         )
         for remote in remotes
@@ -127,9 +131,13 @@ def listed(session: Session) -> None:
 def remove(session: Session, name: str, yes: bool) -> None:
     """Remove a remote and its access key. Replicated files are kept."""
     client = session.client()
-    if all(remote["name"] != name for remote in client.ask("GET", "/v1/remotes").json()["remotes"]):
-        raise Failure(f"There is no remote {printable(name)}.", NOT_THERE)
-    mirrors = client.ask("GET", "/v1/mirrors").json()["mirrors"]
+    if all(
+        remote["name"] != name for remote in client.request("GET", "/v1/remotes").json()["remotes"]
+    ):
+        raise Failure(f"There is no remote {printable(name)}.", EXIT_NOT_FOUND)
+    mirrors = client.request("GET", "/v1/mirrors").json()["mirrors"]
     if buckets := sorted({mirror["bucket"] for mirror in mirrors if mirror["remote"] == name}):
-        confirm(f"The mirrors of {printable(names(buckets))} will stop. Remove the remote?", yes)
-    client.ask("DELETE", f"/v1/remotes/{quoted(name)}")
+        confirm(
+            f"The mirrors of {printable(render_names(buckets))} will stop. Remove the remote?", yes
+        )
+    client.request("DELETE", f"/v1/remotes/{quote_segment(name)}")

@@ -8,11 +8,11 @@ from typing import Any
 
 import attrs
 
-from dynamo.client.node_client import NodeClient, quoted
+from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.client.paging import paginate
 from dynamo.client.session import Session
-from dynamo.client.terminal import Bar
-from dynamo.text.phrases import format_count, number, printable
+from dynamo.client.terminal import ProgressBar
+from dynamo.text.phrases import format_count, printable, render_number
 
 Json = Mapping[str, Any]
 
@@ -26,19 +26,21 @@ _DIFFERENCES = {
 }
 
 
-def path_of(mirror: Json) -> str:
-    return f"/v1/buckets/{quoted(mirror['bucket'])}/mirrors/{quoted(mirror['id'])}"
+def mirror_path(mirror: Json) -> str:
+    return f"/v1/buckets/{quote_segment(mirror['bucket'])}/mirrors/{quote_segment(mirror['id'])}"
 
 
-def compare(
+def run_verification(
     session: Session, client: NodeClient, mirror: Json, depth: str, *, repair: bool = False
 ) -> Iterator[Json]:
     """Yield the result pages of a verification while showing a progress bar."""
-    path = f"{path_of(mirror)}/verify"
+    path = f"{mirror_path(mirror)}/verify"
     file_count = 0
     body = {"after": "", "repair": repair} | ({} if depth == "headers" else {"depth": depth})
-    pages = paginate(lambda cursor: client.ask("POST", path, body=body | cursor), parameter="after")
-    with Bar(session.timing, hidden=session.as_json) as bar:
+    pages = paginate(
+        lambda cursor: client.request("POST", path, body=body | cursor), parameter="after"
+    )
+    with ProgressBar(session.timing, hidden=session.as_json) as bar:
         for response in pages:
             page = response.json()
             file_count += page["files"]
@@ -58,7 +60,7 @@ def describe_repair(session: Session, client: NodeClient, mirror: Json) -> str:
     """Return the confirmation prompt for a repair, or "" if it would only add files."""
     counts = Counter[str]()
     file_count = 0
-    for page in compare(session, client, mirror, "headers"):
+    for page in run_verification(session, client, mirror, "headers"):
         file_count += page["files"]
         counts.update(
             difference["difference"]
@@ -75,7 +77,7 @@ def describe_repair(session: Session, client: NodeClient, mirror: Json) -> str:
 def describe_decision(session: Session, client: NodeClient, mirror: Json, decision: str) -> str:
     """Return the confirmation prompt for --fetch or --overwrite, or "" if no file is affected."""
     field = "risk" if decision == "fetch" else "held"
-    pages = compare(session, client, mirror, "listing")
+    pages = run_verification(session, client, mirror, "listing")
     counts = Counter(
         difference["difference"] in ("extra", "kept")
         for page in pages
@@ -93,9 +95,9 @@ def describe_decision(session: Session, client: NodeClient, mirror: Json, decisi
         )
         if conflict_count:
             prompt += (
-                f" For {number(conflict_count)} of them, the source has different content. Older "
-                "source files are replaced. Newer ones are kept, and the import gets a "
-                "`.from-mirror` suffix."
+                f" For {render_number(conflict_count)} of them, the source has different "
+                "content. Older source files are replaced. Newer ones are kept, and the "
+                "import gets a `.from-mirror` suffix."
             )
         return f"{prompt} Continue?"
     changes = _describe_changes(conflict_count, target_only_count if mirror["deletes"] else 0)
@@ -117,48 +119,49 @@ class VerificationTotals:
     """Totals over all pages of a verification."""
 
     files: int = 0
-    mended: int = 0
-    left: int = 0
+    repaired: int = 0
+    unresolved: int = 0
     at_risk: int = 0
     partial: int = 0
-    kept: int = 0
+    retained: int = 0
     unread: int = 0
 
-    def add(self, page: Json) -> None:
+    def add_page(self, page: Json) -> None:
         unresolved = [difference for difference in page["differences"] if not difference["mended"]]
         self.files += page["files"]
-        self.mended += len(page["differences"]) - len(unresolved)
-        self.left += len(unresolved)
+        self.repaired += len(page["differences"]) - len(unresolved)
+        self.unresolved += len(unresolved)
         self.at_risk += sum(bool(difference.get("risk")) for difference in unresolved)
         self.partial += sum(difference["difference"] == "partial" for difference in unresolved)
-        self.kept += page.get("kept", 0)
+        self.retained += page.get("kept", 0)
         self.unread += page.get("unread", 0)
 
-    def sum_up(self, *, has_read: bool, has_repaired: bool) -> str:
+    def format_summary(self, *, has_read: bool, has_repaired: bool) -> str:
         """Return the summary line of `dynamo mirror verify`."""
         sentences = [f"Compared {format_count(self.files, 'file')}{' with contents' * has_read}."]
-        if self.mended:
-            sentences.append(f"Repaired {self.mended}.")
-        if self.kept:
-            files = format_count(self.kept, "file")
+        if self.repaired:
+            sentences.append(f"Repaired {self.repaired}.")
+        if self.retained:
+            files = format_count(self.retained, "file")
             sentences.append(
                 f"The target retains deleted data of {files}, as deletes are not copied."
             )
         if self.unread:
             versions = format_count(self.unread, "version")
             sentences.append(f"The content of {versions} encrypted with SSE-C was not compared.")
-        if not self.left:
-            is_complete = not (self.kept or self.unread)
+        if not self.unresolved:
+            is_complete = not (self.retained or self.unread)
             return " ".join(
                 [*sentences, "All are equal." if is_complete else "Everything else is equal."]
             )
-        sentences.append(f"Not equal: {self.left}.")
+        sentences.append(f"Not equal: {self.unresolved}.")
         if self.at_risk:
             sentences.append(
-                f"The target may have the last copy of {number(self.at_risk)}. Run `dynamo mirror "
-                "resume` with --fetch to import them, or with --overwrite to discard them."
+                f"The target may have the last copy of {render_number(self.at_risk)}. Run "
+                "`dynamo mirror resume` with --fetch to import them, or with --overwrite to "
+                "discard them."
             )
-        elif self.partial == self.left:
+        elif self.partial == self.unresolved:
             sentences.append("Only metadata differs. If the target supports it, use --repair.")
         elif not has_repaired:
             sentences.append("--repair updates the target to match the source, after confirmation.")

@@ -57,7 +57,7 @@ class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
         target."""
         return "lost" in self.held.values()
 
-    def hold(self, key: str, risk: Risk) -> None:
+    def record_conflict(self, key: str, risk: Risk) -> None:
         """Record a file's conflict, or clear it if `risk` is empty."""
         if not risk:
             self.held.pop(key, None)
@@ -70,7 +70,7 @@ class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
                 self.held.popitem()
                 self.held[key] = risk
 
-    def pass_page(self, last_key: str | None, risks: set[Risk]) -> None:
+    def advance_cursor(self, last_key: str | None, risks: set[Risk]) -> None:
         """Advance the audit cursor to `last_key`, or start the next round if it is None.
 
         `risks` are the unresolved conflicts on the page just checked.

@@ -54,7 +54,7 @@ class Remote(msgspec.Struct, frozen=True, kw_only=True):
     bucket_id: bytes = b""
     """The id of the source bucket in `only_for`, since another user could reuse its name."""
 
-    def is_for(self, bucket: Bucket, target_bucket: str) -> bool:
+    def is_allowed_for(self, bucket: Bucket, target_bucket: str) -> bool:
         """Return True if a mirror between these two buckets may use the remote."""
         scope = f"{bucket.name}/{target_bucket}", bucket.bucket_id
         return not self.only_for or (self.only_for, self.bucket_id) == scope
@@ -106,7 +106,7 @@ class MirrorRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def deletes(self) -> Deletes:
         return "all" if self.copies_deletes else "markers" if self.copies_markers else "none"
 
-    def resumed(self, now_ms: int, decision: Decision | None = None) -> MirrorRule:
+    def with_rescan(self, now_ms: int, decision: Decision | None = None) -> MirrorRule:
         """Return the rule with a rescan requested, and optionally a conflict resolution."""
         rule = replace(self, resumed_ms=max(now_ms, self.resumed_ms + 1))
         return replace(rule, decision=decision, decided_ms=rule.resumed_ms) if decision else rule
@@ -126,12 +126,12 @@ class MirrorRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return blake2b(msgspec.json.encode(identity), digest_size=8).hexdigest()
 
 
-_mirrors = msgspec.json.Decoder(list[MirrorRule])
+_mirrors_decoder = msgspec.json.Decoder(list[MirrorRule])
 
 
 def mirrors_of(properties: BucketProperties) -> list[MirrorRule]:
     document = properties.document(REPLICATION)
-    return _mirrors.decode(document) if document else []
+    return _mirrors_decoder.decode(document) if document else []
 
 
 def replace_mirrors(
@@ -155,9 +155,9 @@ def replace_mirrors(
         new_rule = replace(mirror, begun_ms=now_ms, deletes_since_ms=now_ms)
         if old_rule is not None and old_rule.is_enabled:
             new_rule = replace(new_rule, begun_ms=old_rule.begun_ms, site=old_rule.site)
-        if old_rule is not None and _sparing(old_rule, old_mirrors) == _sparing(
-            mirror, new_mirrors
-        ):
+        if old_rule is not None and _delete_restrictions(
+            old_rule, old_mirrors
+        ) == _delete_restrictions(mirror, new_mirrors):
             new_rule = replace(new_rule, deletes_since_ms=old_rule.deletes_since_ms)
         if old_rule is not None and mirror.resumed_ms <= old_rule.resumed_ms:
             rescan_fields = ("resumed_ms", "verified_ms", "decision", "decided_ms")
@@ -165,13 +165,15 @@ def replace_mirrors(
                 new_rule, **{name: getattr(old_rule, name) for name in rescan_fields}
             )
         mirrors.append(new_rule)
-    return _documents(mirrors)
+    return _encode_mirrors(mirrors)
 
 
-def _sparing(mirror: MirrorRule, mirrors: Sequence[MirrorRule]) -> set[tuple[object, ...]]:
+def _delete_restrictions(
+    mirror: MirrorRule, mirrors: Sequence[MirrorRule]
+) -> set[tuple[object, ...]]:
     """Summarize the overlapping rules that restrict this mirror's delete replication."""
     return {
-        (rule.prefix, rule.deletes, _rank(rule) > _rank(mirror))
+        (rule.prefix, rule.deletes, _rank_rule(rule) > _rank_rule(mirror))
         for rule in mirrors
         if rule.route[:2] == mirror.route[:2] and rule.deletes != "all"
         if rule.is_enabled or rule.route == mirror.route
@@ -186,10 +188,10 @@ def choose_rule(mirror: MirrorRule, mirrors: Sequence[MirrorRule], key: str) -> 
         for rule in mirrors
         if rule.route[:2] == mirror.route[:2] and rule.is_enabled and key.startswith(rule.prefix)
     )
-    return max((mirror, *matching_rules), key=_rank)
+    return max((mirror, *matching_rules), key=_rank_rule)
 
 
-def _rank(mirror: MirrorRule) -> tuple[int, int]:
+def _rank_rule(mirror: MirrorRule) -> tuple[int, int]:
     """Return a rule's priority. On a tie, the rule that deletes least wins."""
     return mirror.priority or 0, ("all", "markers", "none").index(mirror.deletes)
 
@@ -210,10 +212,10 @@ def record_target_id(
         else rule
         for rule in old_mirrors
     ]
-    return {} if new_mirrors == old_mirrors else _documents(new_mirrors)
+    return {} if new_mirrors == old_mirrors else _encode_mirrors(new_mirrors)
 
 
-def _documents(mirrors: Sequence[MirrorRule]) -> dict[str, str]:
+def _encode_mirrors(mirrors: Sequence[MirrorRule]) -> dict[str, str]:
     return {REPLICATION: msgspec.json.encode(mirrors).decode() if mirrors else ""}
 
 

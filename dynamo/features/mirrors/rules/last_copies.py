@@ -35,7 +35,7 @@ Ruling = Literal["go", "hold", "wait", "kept", "extra"]
 """
 
 
-class Copy(NamedTuple):
+class TargetCopy(NamedTuple):
     """An object version in the target bucket."""
 
     etag: str
@@ -58,7 +58,7 @@ class Copy(NamedTuple):
     is_marker: bool = False
 
 
-class KnownState(NamedTuple):
+class SourceSummary(NamedTuple):
     """A summary of the source record that corresponds to a target copy."""
 
     stamp: int | None
@@ -88,7 +88,7 @@ class BlindSpot(msgspec.Struct, frozen=True):
     """The key up to which the audit found no unknown copies from this interval."""
 
 
-def add_spot(spots: tuple[BlindSpot, ...], new_spot: BlindSpot) -> tuple[BlindSpot, ...]:
+def add_blind_spot(spots: tuple[BlindSpot, ...], new_spot: BlindSpot) -> tuple[BlindSpot, ...]:
     """Add an interval, replacing any with the same start."""
     other_spots = [spot for spot in spots if spot.after_ms != new_spot.after_ms]
     other_spots.sort(key=lambda spot: spot.after_ms - spot.before_ms)
@@ -132,7 +132,7 @@ class OverwriteGuard:
     is_repair: bool = False
     """True in a repair, which also overwrites and deletes other clients' files on the target."""
 
-    def weigh(self, key: str, copy: Copy, source: KnownState) -> Risk:
+    def assess_risk(self, key: str, copy: TargetCopy, source: SourceSummary) -> Risk:
         """Return why the target may hold the last copy of this content, or ""."""
         if (copy.is_marker and not copy.is_ours) or (copy.etag and copy.etag == source.etag):
             return ""
@@ -142,7 +142,7 @@ class OverwriteGuard:
             if key > spot.checked and 0 < copy.arrived_ms < spot.before_ms
         ]
         if copy.is_ours:
-            return self._weigh_ours(copy, source, spots)
+            return self._assess_own_copy(copy, source, spots)
         if any(not spot.after_ms for spot in spots):
             return "foreign"
         if self.is_two_way:
@@ -155,7 +155,9 @@ class OverwriteGuard:
         since_ms = self.foreign_after_ms
         return "foreign" if since_ms is not None and since_ms <= copy.arrived_ms else ""
 
-    def _weigh_ours(self, copy: Copy, source: KnownState, spots: list[BlindSpot]) -> Risk:
+    def _assess_own_copy(
+        self, copy: TargetCopy, source: SourceSummary, spots: list[BlindSpot]
+    ) -> Risk:
         written_ms = wall_ms_of(copy.stamp)
         since_ms = self.remembered_after_ms
         if source.stamp is None:
@@ -174,11 +176,13 @@ class OverwriteGuard:
             return "lost"
         return "foreign" if any(not spot.after_ms for spot in spots) else ""
 
-    def rule(self, key: str, copy: Copy, source: KnownState) -> tuple[Ruling, Risk]:
+    def decide_overwrite(
+        self, key: str, copy: TargetCopy, source: SourceSummary
+    ) -> tuple[Ruling, Risk]:
         """Return the action for a target copy that differs from the source, and the remaining
         risk."""
-        risk = self.weigh(key, copy, source)
-        is_released = self.time_of(copy) <= self.released_ms
+        risk = self.assess_risk(key, copy, source)
+        is_released = self.written_at_ms(copy) <= self.released_ms
         is_requested = self.is_repair or (risk == "lost" and is_released)
         if is_released or (self.is_repair and risk == "foreign"):
             risk = ""
@@ -192,20 +196,20 @@ class OverwriteGuard:
         is_harmless = copy.is_marker or (bool(copy.etag) and copy.etag == source.etag)
         return "wait" if self.is_stopped and not is_harmless else "go", ""
 
-    def _is_delete_due(self, copy: Copy, source: KnownState) -> bool:
+    def _is_delete_due(self, copy: TargetCopy, source: SourceSummary) -> bool:
         if source.stamp is None:
             return False
         since_ms = self.deletes_since_ms
         is_new_copy = copy.is_ours and copy.arrived_ms - self.offset_ms >= since_ms
         return wall_ms_of(source.stamp) >= since_ms or source.is_reported or is_new_copy
 
-    def time_of(self, copy: Copy) -> int:
+    def written_at_ms(self, copy: TargetCopy) -> int:
         """Return when a target copy's content was written, by the source's clock."""
         if copy.is_ours or not copy.arrived_ms:
             return max(1, wall_ms_of(copy.stamp))
         return copy.arrived_ms - self.offset_ms
 
-    def unasked_after_ms(self, key: str, source: KnownState) -> int | None:
+    def unchecked_after_ms(self, key: str, source: SourceSummary) -> int | None:
         """Return the arrival time after which this mirror's copies may be overwritten unchecked.
 
         The time is by the target's clock. None means that every copy must be inspected first.

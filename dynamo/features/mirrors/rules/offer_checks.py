@@ -8,7 +8,7 @@ from urllib.parse import parse_qsl
 import msgspec
 
 from dynamo.errors import BadRequest
-from dynamo.features.access.rules.signature_v4 import CLOCK_S
+from dynamo.features.access.rules.signature_v4 import CLOCK_SKEW_S_MAX
 from dynamo.features.mirrors.rules.offers import BODY_BYTES_MAX, Offer
 from dynamo.features.tags.rules import TAGS, encode_tags
 from dynamo.kernel.model.documents import Document, join_documents
@@ -55,7 +55,7 @@ def check_offer(offer: Offer, now_ms: int) -> None:
     check_key(offer.key)
     if not is_id(offer.version_id) or not _ETAG.fullmatch(offer.etag):
         raise bad_offer("The id or the ETag of the version is not valid.")
-    max_stamp = (now_ms + CLOCK_S * 1000) << LOGICAL_BITS
+    max_stamp = (now_ms + CLOCK_SKEW_S_MAX * 1000) << LOGICAL_BITS
     if max(offer.stamp, 0 if offer.version_id == NULL else stamp_of(offer.version_id)) > max_stamp:
         raise bad_offer(
             "The file's timestamp is in the future. Synchronize the clocks of both clusters."
@@ -70,7 +70,7 @@ def check_offer(offer: Offer, now_ms: int) -> None:
         _is_valid_attribute(note, max_stamp) for note in offer.notes
     ):
         raise bad_offer("The tags or the locks of the file are not valid.")
-    if not _is_content(offer):
+    if not _is_valid_content(offer):
         raise bad_offer("The content of the file does not match its declared size or format.")
 
 
@@ -98,7 +98,7 @@ def _is_valid_attribute(note: Document, max_stamp: int) -> bool:
     )
 
 
-def _is_content(offer: Offer) -> bool:
+def _is_valid_content(offer: Offer) -> bool:
     if offer.is_deleted:
         return not (offer.size or offer.meta or offer.notes or offer.body or offer.content_id)
     if len(offer.content_key) not in _KEY_BYTES or not 0 <= offer.pieces <= PIECES_MAX:

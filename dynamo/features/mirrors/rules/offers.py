@@ -141,7 +141,7 @@ class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
     """Why the offer was rejected."""
 
 
-Step = Literal["nothing", "keep newer", "join notes", "replace"]
+OfferAction = Literal["nothing", "keep newer", "join notes", "replace"]
 
 
 def make_offer(key: str, version_id: str, version: Version) -> Offer:
@@ -158,7 +158,7 @@ def make_offer(key: str, version_id: str, version: Version) -> Offer:
     )
 
 
-def judge(local: Version | None, offer: Offer, sender: str) -> Step:
+def judge_offer(local: Version | None, offer: Offer, sender: str) -> OfferAction:
     """Decide how to apply an offer from `sender`, given the locally stored version `local`.
 
     Conditional writes are ranked by timestamp, not by `Version.follows`. That position is local to
@@ -166,7 +166,7 @@ def judge(local: Version | None, offer: Offer, sender: str) -> Step:
     """
     if local is None:
         return "replace"
-    local_rank = _rank(local)
+    local_rank = _rank_version(local)
     offered_rank = (offer.stamp, offer.etag, offer.is_deleted)
     if offer.is_forced and offer.over == local.stamp:
         return "replace"
@@ -176,7 +176,7 @@ def judge(local: Version | None, offer: Offer, sender: str) -> Step:
         )
     if local_rank < offered_rank:
         return "replace"
-    is_same = text_of(local.notes, COPIED) == _copied_text(sender, local_rank, offer)
+    is_same = text_of(local.notes, COPIED) == _encode_origin(sender, local_rank, offer)
     if is_same or (local.deleted and offer.is_deleted):
         return "nothing"
     return "replace" if offer.over == local.stamp else "keep newer"
@@ -188,17 +188,21 @@ def needs_confirmation(local: Version, offer: Offer, sender: str, *, has_mirrors
         return False
     if offer.unasked_after_ms is None:
         return True
-    return arrived_ms(local) < offer.unasked_after_ms if is_from(local, sender) else not has_mirrors
+    return (
+        arrived_ms(local) < offer.unasked_after_ms
+        if is_copied_from(local, sender)
+        else not has_mirrors
+    )
 
 
-def describe_held(local: Version, offer: Offer, sender: str) -> Reply:
+def describe_local_version(local: Version, offer: Offer, sender: str) -> Reply:
     """Build a reply that describes the version already stored on the receiver."""
     names = {TAGS, *(note.name for note in offer.notes)}
     return Reply(
         "has",
         local.stamp,
         not local.deleted,
-        is_from(local, sender),
+        is_copied_from(local, sender),
         etag=local.etag,
         is_marker=is_delete_marker(local),
         arrived_ms=arrived_ms(local),
@@ -214,36 +218,36 @@ def arrived_ms(local: Version) -> int:
     )
 
 
-def stamp_for(local: Version | None, offer: Offer) -> int:
+def choose_stamp(local: Version | None, offer: Offer) -> int:
     """Return the incoming version's timestamp, raised if needed to supersede the stored one."""
-    if local is None or _rank(local) < (offer.stamp, offer.etag, offer.is_deleted):
+    if local is None or _rank_version(local) < (offer.stamp, offer.etag, offer.is_deleted):
         return offer.stamp
     return local.stamp + 1
 
 
-def attributes_for(offer: Offer, sender: str, stamp: int, now_stamp: int) -> Documents:
+def make_attributes(offer: Offer, sender: str, stamp: int, now_stamp: int) -> Documents:
     """Return the attributes to store with a replicated version."""
-    origin = _copied_text(sender, (stamp, offer.etag, offer.is_deleted), offer)
+    origin = _encode_origin(sender, (stamp, offer.etag, offer.is_deleted), offer)
     removal_notes = [Document(REMOVED, now_stamp, "")] if offer.is_deleted else []
     return join_documents(offer.notes, [Document(COPIED, now_stamp, origin)], removal_notes)
 
 
-def is_from(local: Version, site: str) -> bool:
+def is_copied_from(local: Version, site: str) -> bool:
     """Return True if this version or delete was replicated from `site`, ignoring later tag
     changes."""
-    return text_of(local.notes, COPIED).startswith(f"{site} {_digest(_rank(local))} ")
+    return text_of(local.notes, COPIED).startswith(f"{site} {_digest(_rank_version(local))} ")
 
 
 def is_echo(version: Version, offer: Offer, receiver: str) -> bool:
     """Return True if an offer would only send back what `receiver` itself has sent."""
-    return text_of(version.notes, COPIED) == _copied_text(receiver, _rank(version), offer)
+    return text_of(version.notes, COPIED) == _encode_origin(receiver, _rank_version(version), offer)
 
 
-def _rank(version: Version) -> tuple[int, str, bool]:
+def _rank_version(version: Version) -> tuple[int, str, bool]:
     return version.stamp, version.etag, version.deleted
 
 
-def _copied_text(sender: str, stored_rank: tuple[int, str, bool], offer: Offer) -> str:
+def _encode_origin(sender: str, stored_rank: tuple[int, str, bool], offer: Offer) -> str:
     offered_state = (offer.stamp, offer.etag, offer.is_deleted, offer.notes)
     return f"{sender} {_digest(stored_rank)} {_digest(offered_state)}"
 

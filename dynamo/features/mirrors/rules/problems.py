@@ -7,19 +7,19 @@ from collections.abc import Iterator
 
 from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
 from dynamo.features.deliveries.rules.problems import (
+    ProblemText,
     Statuses,
     TargetMessages,
-    Words,
+    format_buckets,
     format_examples,
     is_recent,
-    name_buckets,
-    once_per_target,
+    problems_per_target,
     target_problems,
 )
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.phrases import format_count
 
-_WORDS = TargetMessages(
+_MESSAGES = TargetMessages(
     noun="mirror",
     if_failing="Check that the target is up and accepts the mirror's access key.",
     if_unserved="Add the remote again with `dynamo remote add`, or remove the mirror with "
@@ -32,13 +32,13 @@ _WORDS = TargetMessages(
 def mirror_problems(deliveries: Statuses, now: float) -> Iterator[Problem]:
     """Yield the health problems of all mirrors. `now` is in Unix seconds."""
     mirrors = [delivery for delivery in deliveries if delivery.kind == "copy"]
-    yield from (_holds(mirror) for mirror in mirrors if mirror.held)
-    yield from target_problems(mirrors, now, _WORDS)
+    yield from (_conflict_problem(mirror) for mirror in mirrors if mirror.held)
+    yield from target_problems(mirrors, now, _MESSAGES)
     lossy_mirrors = (mirror for mirror in mirrors if is_recent(mirror.missed_ms, now))
-    yield from once_per_target(lossy_mirrors, "lost_copies", _lost_copies, _WORDS)
+    yield from problems_per_target(lossy_mirrors, "lost_copies", _describe_lost_copies, _MESSAGES)
 
 
-def _holds(delivery: DeliveryStatus) -> Problem:
+def _conflict_problem(delivery: DeliveryStatus) -> Problem:
     target = delivery.title or delivery.target
     command = _resume_command(delivery)
     state = "has stopped" if delivery.is_stopped else "is skipping files"
@@ -59,9 +59,10 @@ def _holds(delivery: DeliveryStatus) -> Problem:
     )
 
 
-def _lost_copies(deliveries: Statuses, messages: TargetMessages) -> Words:
+def _describe_lost_copies(deliveries: Statuses, messages: TargetMessages) -> ProblemText:
     details = (
-        f"Files of {name_buckets(deliveries)} were missing on the target, and are being sent again."
+        f"Files of {format_buckets(deliveries)} were missing on the target, and are being "
+        "sent again."
     )
     remedy = (
         "Find out what deleted them, such as a lifecycle rule or a failed disk. Then check the "

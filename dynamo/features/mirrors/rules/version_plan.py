@@ -35,9 +35,9 @@ def fit_markers(source: Sequence[str], target: Sequence[str], *, has_tried: bool
     Some providers drop markers that precede all versions or follow another marker. `has_tried` is
     True once the trailing markers have been sent.
     """
-    target_runs = dict(_runs(target))
+    target_runs = dict(_marker_runs(target))
     history = list[str]()
-    for index, (version_id, count) in enumerate(_runs(source)):
+    for index, (version_id, count) in enumerate(_marker_runs(source)):
         target_count = target_runs.get(version_id) if version_id is not None or has_tried else None
         history += [MARKER] * (
             count if target_count is None else min(count, max(target_count, index > 0))
@@ -46,7 +46,7 @@ def fit_markers(source: Sequence[str], target: Sequence[str], *, has_tried: bool
     return history
 
 
-def _runs(labels: Sequence[str]) -> Iterator[tuple[str | None, int]]:
+def _marker_runs(labels: Sequence[str]) -> Iterator[tuple[str | None, int]]:
     """Yield (version id, number of delete markers just before it). Trailing markers get None."""
     count = 0
     for label in (*labels, None):

@@ -9,7 +9,7 @@ from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import default_key
 from dynamo.features.mirrors.s3_client.errors import StoreRefused, StoreRequest
 from dynamo.features.mirrors.s3_client.probes import StoreProbes
-from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, make_payload, xml_in
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, make_payload, read_xml
 from dynamo.features.mirrors.s3_client.signing import DEFAULT_REGION
 from dynamo.features.mirrors.s3_client.workarounds import LOCKS, Workarounds
 from dynamo.features.versioning.rules.file_versions import versioning_of
@@ -19,19 +19,19 @@ from dynamo.kernel.model.formats.versions import can_lock
 _PROBE_NAME = "dynamo-probe"
 """Key of the multipart uploads that are started and aborted to test a new target."""
 
-_ENABLE = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+_ENABLE_VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 
 
-async def greet(target: RemoteBucket, resource: str) -> TargetResponse | None:
+async def send_handshake(target: RemoteBucket, resource: str) -> TargetResponse | None:
     """Send the handshake, which plain S3 treats as a listing. Return None if there is no bucket."""
     listing_query = {"list-type": "2", "max-keys": "1"} | (
         {"prefix": target.prefix} if target.prefix else {}
     )
-    response = await target.ask(
+    response = await target.request(
         "GET", query={resource: "", **listing_query}, accept=(400, 404, 501)
     )
     if response.status in (400, 501):
-        response = await target.ask("GET", query=listing_query, accept=(404,))
+        response = await target.request("GET", query=listing_query, accept=(404,))
     if response.status != 404:
         return response
     error = StoreRefused(response, StoreRequest("GET"))
@@ -40,15 +40,15 @@ async def greet(target: RemoteBucket, resource: str) -> TargetResponse | None:
     return None
 
 
-async def offers_versions(target: RemoteBucket, source: Bucket) -> bool:
+async def ensure_versioning(target: RemoteBucket, source: Bucket) -> bool:
     """Return True if the target is versioned. Try to enable versioning if the source has it."""
     unsupported_statuses = (400, 403, 405, 409, 501)
-    response = await target.ask("GET", query={"versioning": ""}, accept=unsupported_statuses)
-    status = xml_in(response).findtext("Status") if response.status == 200 else "unknown"
+    response = await target.request("GET", query={"versioning": ""}, accept=unsupported_statuses)
+    status = read_xml(response).findtext("Status") if response.status == 200 else "unknown"
     if status or not versioning_of(source.properties):
         return status == "Enabled"
-    body = make_payload(_ENABLE)
-    response = await target.ask(
+    body = make_payload(_ENABLE_VERSIONING)
+    response = await target.request(
         "PUT", query={"versioning": ""}, body=body, accept=unsupported_statuses
     )
     return response.status < 300
@@ -64,7 +64,7 @@ async def list_limits(target: RemoteBucket, source: Bucket, *, has_versions: boo
     if can_lock(source.properties):
         limits.append("Object locks are not copied. Only the target's default retention applies.")
     try:
-        if not await probes.can_tag(key, {"a": "b"}):
+        if not await probes.probe_tagging(key, {"a": "b"}):
             limits.append(
                 "Tags are not copied: the target does not support them, or the key may not set "
                 "them."
@@ -83,7 +83,7 @@ async def list_limits(target: RemoteBucket, source: Bucket, *, has_versions: boo
 
 async def _explain_versioning(target: RemoteBucket) -> str:
     try:
-        root = xml_in(await target.ask("GET", query={"versioning": ""}))
+        root = read_xml(await target.request("GET", query={"versioning": ""}))
     except DeliveryFailed as error:
         return str(error)
     if root.findtext("Status") == "Suspended":
@@ -97,7 +97,7 @@ async def make_bucket(target: RemoteBucket, source: Bucket) -> None:
     location = f"<LocationConstraint>{region}</LocationConstraint>"
     document = f"<CreateBucketConfiguration>{location}</CreateBucketConfiguration>"
     lock_headers = {LOCKS: b"true"} if can_lock(source.properties) else {}
-    put_bucket = partial(target.ask, "PUT", accept=(409,))
+    put_bucket = partial(target.request, "PUT", accept=(409,))
     send = Workarounds(target).send
     try:
         body = make_payload(b"" if region == DEFAULT_REGION else document.encode())

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 
-_SHOWN_CHARS_MAX = 300
+_MESSAGE_CHARS_MAX = 300
 
 _STATUS_OF_CODE = {
     "InternalError": 500,
@@ -36,8 +36,8 @@ _TARGET_WIDE_CODES = frozenset(
 )
 """Error codes that affect the whole target rather than one file."""
 
-_ONLY_DENIED = re.compile(r"(access denied|not entitled|forbidden.*)?\.?", re.IGNORECASE)
-_NEW_KEY = "Give the mirror a new key with `dynamo mirror add` or `dynamo remote add`."
+_GENERIC_DENIAL = re.compile(r"(access denied|not entitled|forbidden.*)?\.?", re.IGNORECASE)
+_NEW_KEY_ADVICE = "Give the mirror a new key with `dynamo mirror add` or `dynamo remote add`."
 
 
 class StoreRequest(NamedTuple):
@@ -51,47 +51,55 @@ class StoreRequest(NamedTuple):
     """True if the access key has a session token."""
 
 
-_UNKNOWN = StoreRequest()
+_UNKNOWN_REQUEST = StoreRequest()
 
 
 class StoreRefused(DeliveryFailed):
     """An error response from the target."""
 
-    def __init__(self, response: TargetResponse, request: StoreRequest = _UNKNOWN) -> None:
-        self.asked = request
-        self.store_code, self.said = (_find(response.body, name) for name in (b"Code", b"Message"))
+    def __init__(self, response: TargetResponse, request: StoreRequest = _UNKNOWN_REQUEST) -> None:
+        self.request = request
+        self.store_code, self.store_message = (
+            _find_element_text(response.body, name) for name in (b"Code", b"Message")
+        )
         self.status = status = (
             response.status if response.status >= 300 else _STATUS_OF_CODE.get(self.store_code, 400)
         )
         self.date = response.headers.get(b"date", b"").decode("latin-1")
-        self.region = _find_region(response, self.said)
+        self.region = _find_region(response, self.store_message)
         message = f"The target returned {response.status} {self.store_code}".strip()
-        message += f": {self.said.rstrip('.')}." if self.said else "."
-        is_busy = "cap exceeded" in self.said  # Backblaze B2's message for an exhausted quota.
+        message += f": {self.store_message.rstrip('.')}." if self.store_message else "."
+        is_busy = (
+            "cap exceeded" in self.store_message
+        )  # Backblaze B2's message for an exhausted quota.
         is_busy |= status in (401, 429, 502, 503, 504, 507) or 300 <= status < 400
         # Garage mentions a bad signature only in the message, not in the code.
-        self.is_about_signature = (
-            status == 403 and "signature" in f"{self.store_code} {self.said}".lower()
+        self.is_signature_error = (
+            status == 403 and "signature" in f"{self.store_code} {self.store_message}".lower()
         )
         # The signature of one file may fail because of its name or its headers.
         is_target_wide = self.store_code in _TARGET_WIDE_CODES or (
-            self.is_about_signature and not request.key
+            self.is_signature_error and not request.key
         )
-        super().__init__(f"{message} {self._advise()}".strip(), is_down=is_busy or is_target_wide)
+        super().__init__(
+            f"{message} {self._make_advice()}".strip(), is_down=is_busy or is_target_wide
+        )
 
-    def _advise(self) -> str:
+    def _make_advice(self) -> str:
         code = self.store_code
-        request = self.asked
+        request = self.request
         if code in _TOKEN_CODES or (code == "InvalidAccessKeyId" and request.is_temporary):
             if not request.is_temporary:
                 return "The access key is temporary, so its session token is required."
-            return f"The temporary key has expired, or its session token is wrong. {_NEW_KEY}"
-        if code == "InvalidAccessKeyId" or "No such key" in self.said:
+            return (
+                f"The temporary key has expired, or its session token is wrong. {_NEW_KEY_ADVICE}"
+            )
+        if code == "InvalidAccessKeyId" or "No such key" in self.store_message:
             return (
                 f"The key id sent was {request.key_id!r}. Write a dot in an id as %2E, and include "
                 "the session token of a temporary key."
             )
-        if self.is_about_signature:
+        if self.is_signature_error:
             return "A proxy may have changed the request." if request.key else "Check the secret."
         if 300 <= self.status < 400:
             region_hint = f"The bucket is in region {self.region!r}. " if self.region else ""
@@ -106,12 +114,12 @@ class StoreRefused(DeliveryFailed):
         if code == "MetadataTooLarge":
             return "Reduce the metadata of the source file."
         # A more specific message indicates another cause, such as a lock, KMS or a quota.
-        if self.status == 403 and request.key_id and _ONLY_DENIED.fullmatch(self.said):
+        if self.status == 403 and request.key_id and _GENERIC_DENIAL.fullmatch(self.store_message):
             return _describe_missing_permission(request) if code in ("AccessDenied", "") else ""
         return ""
 
 
-def is_error(body: bytes) -> bool:
+def is_error_document(body: bytes) -> bool:
     """Return True if a body is an S3 error document, which can follow status 200."""
     return bool(re.match(rb"\s*(<\?xml[^>]*>\s*)?<Error[\s>]", body))
 
@@ -141,7 +149,7 @@ def _find_region(response: TargetResponse, message: str) -> str:
     match = re.search("expecting '([^']*)'", message)
     candidates = (
         response.headers.get(b"x-amz-bucket-region", b"").decode("latin-1"),
-        _find(response.body, b"Region"),
+        _find_element_text(response.body, b"Region"),
         match[1] if match else "",
     )
     return next(
@@ -149,8 +157,8 @@ def _find_region(response: TargetResponse, message: str) -> str:
     )
 
 
-def _find(body: bytes, name: bytes) -> str:
+def _find_element_text(body: bytes, name: bytes) -> str:
     """Return the printable text of an element in an S3 error document."""
-    match = re.search(rb"<%b>([^<]{0,%d})" % (name, _SHOWN_CHARS_MAX), body)
+    match = re.search(rb"<%b>([^<]{0,%d})" % (name, _MESSAGE_CHARS_MAX), body)
     text = unescape(match[1].decode("utf-8", "replace")) if match else ""
     return "".join(char if char.isprintable() else " " for char in text)

@@ -36,20 +36,20 @@ def encode_ascii(name: bytes, value: bytes) -> bytes:
     return re.sub(rb"[^ -~]", lambda match: b"%%%02X" % ord(match[0]), b" ".join(value.split()))
 
 
-def is_same_text(name: bytes, source: bytes, target: bytes) -> bool:
+def is_same_header(name: bytes, source: bytes, target: bytes) -> bool:
     """Return True if the source and target values of a header are equivalent."""
     if target in (source, encode_ascii(name, source)):
         return True
     if name.startswith(META):
-        return _decode(target) == _decode(source)
+        return _decode_words(target) == _decode_words(source)
     # Providers normalize whitespace and case in these headers differently.
     is_list = name in (b"content-type", b"content-encoding", b"content-language", b"cache-control")
     return is_list and target.replace(b" ", b"").lower() == source.replace(b" ", b"").lower()
 
 
-def read_text(name: bytes, value: bytes) -> str:
+def decode_value(name: bytes, value: bytes) -> str:
     """Decode a header value returned by the target."""
-    text = (_decode(value) if name.startswith(META) else value).decode(errors="replace")
+    text = (_decode_words(value) if name.startswith(META) else value).decode(errors="replace")
     return re.sub("[\r\n\0]", " ", text)
 
 
@@ -58,7 +58,7 @@ def _encode_file_name(match: re.Match[bytes]) -> bytes:
     return b"filename*=UTF-8''" + quote_from_bytes(name, "").encode()
 
 
-def _decode(value: bytes) -> bytes:
+def _decode_words(value: bytes) -> bytes:
     try:
         words = decode_header(value.decode("ascii"))
     except (HeaderParseError, UnicodeDecodeError):

@@ -6,18 +6,18 @@ import re
 from urllib.parse import unquote_plus
 
 from dynamo.features.deliveries.http_client.limits import TargetResponse
-from dynamo.features.mirrors.s3_client.header_encoding import META, is_same_text, read_text
-from dynamo.features.mirrors.s3_client.remote_bucket import Headers, etag_in
-from dynamo.features.mirrors.source_bucket import Original
-from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX, shown_meta
+from dynamo.features.mirrors.s3_client.header_encoding import META, decode_value, is_same_header
+from dynamo.features.mirrors.s3_client.remote_bucket import Headers, read_etag
+from dynamo.features.mirrors.source_bucket import SourceVersion
+from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX, visible_meta
 from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.record import Version
-from dynamo.rest.write_headers import STORED
+from dynamo.rest.write_headers import STORED_HEADERS
 
 LABEL = META + b"dynamo-original"
 """The metadata header that identifies a copy's source version."""
 
-_CACHING = b"cache-control"
+_CACHE_CONTROL = b"cache-control"
 _DIRECTIVE = re.compile(rb"(?:^|, ?)dynamo-original=([!-+\--~]+)$")
 """Matches the source version id in Cache-Control, where it is stored if user metadata is full.
 Caches ignore unknown directives (RFC 9111 §5.2.3)."""
@@ -26,52 +26,52 @@ _INLINE = re.compile(r'inline; filename="?(.*?)"?')
 _NEVER_CACHE = b"max-age=0, no-cache, no-store"
 
 
-def label_of(original: Original) -> str:
+def make_label(original: SourceVersion) -> str:
     """Return an id that is unique among all versions that a file has ever had."""
     version = original.version
     return f"{version.stamp:x}-{version.etag[:8]}" if original.id == NULL else original.id
 
 
-def write_label(original: Original) -> bytes:
+def encode_label(original: SourceVersion) -> bytes:
     """Return the `LABEL` header value: the ids of the source version and source bucket."""
-    return (label_of(original) + (original.sender and f".{original.sender}")).encode()
+    return (make_label(original) + (original.sender and f".{original.sender}")).encode()
 
 
-def label_in(head: TargetResponse) -> str:
+def read_label(head: TargetResponse) -> str:
     """Return the source version's id from a target's HEAD response, or ""."""
-    return _read_label(head).partition(".")[0]
+    return _read_label_header(head).partition(".")[0]
 
 
-def sender_in(head: TargetResponse) -> str:
+def read_sender(head: TargetResponse) -> str:
     """Return the source bucket's id from a target's HEAD response, or ""."""
-    return _read_label(head).partition(".")[2]
+    return _read_label_header(head).partition(".")[2]
 
 
-def _read_label(head: TargetResponse) -> str:
-    directive = _DIRECTIVE.search(head.headers.get(_CACHING, b""))
+def _read_label_header(head: TargetResponse) -> str:
+    directive = _DIRECTIVE.search(head.headers.get(_CACHE_CONTROL, b""))
     return head.headers.get(LABEL, directive[1] if directive else b"").decode("latin-1")
 
 
 def decoded_headers(head: TargetResponse) -> dict[str, str]:
     """Return a target copy's decoded headers, without those that replication added."""
     return {
-        name.decode(errors="replace"): read_text(name, value)
+        name.decode(errors="replace"): decode_value(name, value)
         for name, value in _without_directive(head.headers).items()
-        if name != LABEL and (name, value) != (_CACHING, _NEVER_CACHE)
+        if name != LABEL and (name, value) != (_CACHE_CONTROL, _NEVER_CACHE)
     }
 
 
 def move_label(headers: Headers) -> Headers:
     """Move the `LABEL` header into Cache-Control, which the metadata size limit does not cover."""
     new_headers = dict(headers)
-    directives = (new_headers.get(_CACHING), b"dynamo-original=" + new_headers.pop(LABEL))
-    return new_headers | {_CACHING: b", ".join(filter(None, directives))}
+    directives = (new_headers.get(_CACHE_CONTROL), b"dynamo-original=" + new_headers.pop(LABEL))
+    return new_headers | {_CACHE_CONTROL: b", ".join(filter(None, directives))}
 
 
-def headers_of(version: Version) -> dict[bytes, bytes]:
+def make_headers(version: Version) -> dict[bytes, bytes]:
     """Return a version's Content-Type and metadata as request headers."""
     headers = {b"content-type": version.content_type or "binary/octet-stream"}
-    for name, value in shown_meta(version.meta).items():
+    for name, value in visible_meta(version.meta).items():
         prefix = b"" if name.startswith(HTTP_HEADER_PREFIX) else META
         headers[prefix + name.removeprefix(HTTP_HEADER_PREFIX).encode()] = value
     headers.pop(LABEL, None)
@@ -83,44 +83,44 @@ def headers_of(version: Version) -> dict[bytes, bytes]:
 
 def _without_directive(headers: Headers) -> dict[bytes, bytes]:
     new_headers = dict(headers)
-    cache_control, count = _DIRECTIVE.subn(b"", new_headers.get(_CACHING, b""))
+    cache_control, count = _DIRECTIVE.subn(b"", new_headers.get(_CACHE_CONTROL, b""))
     if count:
-        del new_headers[_CACHING]
-    return new_headers | {_CACHING: cache_control} if cache_control else new_headers
+        del new_headers[_CACHE_CONTROL]
+    return new_headers | {_CACHE_CONTROL: cache_control} if cache_control else new_headers
 
 
-def is_copy_of(original: Original, head: TargetResponse) -> bool:
+def is_copy_of(original: SourceVersion, head: TargetResponse) -> bool:
     """Return True if a HEAD response matches this source version, ignoring tags."""
     version = original.version
     size = b"%d" % original.version.size
-    if label_in(head) == label_of(original):
+    if read_label(head) == make_label(original):
         return head.headers.get(b"content-length", size) == size
-    return etag_in(head) == version.etag and not differing_headers(original, head)
+    return read_etag(head) == version.etag and not differing_headers(original, head)
 
 
-def differing_headers(original: Original, head: TargetResponse) -> list[str]:
+def differing_headers(original: SourceVersion, head: TargetResponse) -> list[str]:
     """Return the names of the headers that are changed, missing or extra on the target."""
-    source = headers_of(original.version)
+    source = make_headers(original.version)
     target = _without_directive(head.headers)
-    extra_names = {name for name in target if name.startswith(META) or name in STORED} - {
+    extra_names = {name for name in target if name.startswith(META) or name in STORED_HEADERS} - {
         LABEL,
         *source,
     }
     # On a copy of another version, an apparent provider default may have been set explicitly.
-    if label_in(head) in ("", label_of(original)):
+    if read_label(head) in ("", make_label(original)):
         extra_names = {
             name for name in extra_names if not _is_default(original.key, name, target[name])
         }
     changed_names = {
         name
         for name in source
-        if not (name in target and is_same_text(name, source[name], target[name]))
+        if not (name in target and is_same_header(name, source[name], target[name]))
     }
     return sorted(name.decode(errors="replace") for name in extra_names | changed_names)
 
 
 def _is_default(key: str, name: bytes, value: bytes) -> bool:
     """Return True for a header that SeaweedFS or B2 adds to an object stored without it."""
-    if name == b"content-disposition" and (match := _INLINE.fullmatch(read_text(name, value))):
+    if name == b"content-disposition" and (match := _INLINE.fullmatch(decode_value(name, value))):
         return key.rstrip("/").rpartition("/")[2] in (match[1], unquote_plus(match[1]))
-    return (name, value) == (_CACHING, _NEVER_CACHE)
+    return (name, value) == (_CACHE_CONTROL, _NEVER_CACHE)

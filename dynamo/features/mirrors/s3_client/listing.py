@@ -6,10 +6,10 @@ from typing import NamedTuple
 from urllib.parse import unquote_plus
 from xml.etree.ElementTree import Element
 
-PAGE = 250
+PAGE_SIZE = 250
 
 
-class Listed(NamedTuple):
+class ListingEntry(NamedTuple):
     """A file, a version or a delete marker in a listing."""
 
     key: str
@@ -21,21 +21,21 @@ class Listed(NamedTuple):
     size: int = 0
 
 
-class StorePage(NamedTuple):
+class TargetListingPage(NamedTuple):
     """One listing response. It may be empty even if more pages follow."""
 
-    entries: list[Listed]
+    entries: list[ListingEntry]
     next: dict[str, str] | None
     """Query parameters for the next page, or None on the last page."""
 
 
-def make_query(prefix: str, *, with_versions: bool) -> dict[str, str]:
+def make_listing_query(prefix: str, *, with_versions: bool) -> dict[str, str]:
     """Return the query parameters common to all pages of a listing."""
     type_query = {"versions": ""} if with_versions else {"list-type": "2"}
-    return {"prefix": prefix, "max-keys": str(PAGE), "encoding-type": "url", **type_query}
+    return {"prefix": prefix, "max-keys": str(PAGE_SIZE), "encoding-type": "url", **type_query}
 
 
-def start_query(key: str, version_id: str, *, with_versions: bool) -> dict[str, str]:
+def make_start_query(key: str, version_id: str, *, with_versions: bool) -> dict[str, str]:
     """Return the query parameters that start a listing after a key or version."""
     markers = {"key-marker": key, "version-id-marker": version_id}
     return {
@@ -45,10 +45,10 @@ def start_query(key: str, version_id: str, *, with_versions: bool) -> dict[str, 
     }
 
 
-def read_page(root: Element, *, with_versions: bool) -> StorePage:
+def parse_listing(root: Element, *, with_versions: bool) -> TargetListingPage:
     decode = unquote_plus if root.findtext("EncodingType") == "url" else str
     entries = [
-        Listed(
+        ListingEntry(
             decode(element.findtext("Key", "")),
             element.findtext("VersionId", ""),
             element.tag == "DeleteMarker",
@@ -61,12 +61,14 @@ def read_page(root: Element, *, with_versions: bool) -> StorePage:
         if element.tag in ("Contents", "Version", "DeleteMarker")
     ]
     if root.findtext("IsTruncated") != "true":
-        return StorePage(entries, None)
+        return TargetListingPage(entries, None)
     if with_versions:
         key, version_id = (root.findtext(f"Next{name}Marker", "") for name in ("Key", "VersionId"))
-        return StorePage(entries, start_query(decode(key), version_id, with_versions=True))
+        return TargetListingPage(
+            entries, make_start_query(decode(key), version_id, with_versions=True)
+        )
     if token := root.findtext("NextContinuationToken"):
-        return StorePage(entries, {"continuation-token": token})
+        return TargetListingPage(entries, {"continuation-token": token})
     # Providers that support only ListObjects v1 ignore `start-after`.
     marker = decode(root.findtext("NextMarker", "")) or (entries[-1].key if entries else "")
-    return StorePage(entries, {"marker": marker})
+    return TargetListingPage(entries, {"marker": marker})

@@ -22,7 +22,7 @@ from dynamo.features.mirrors.s3_client.remote_bucket import (
     Headers,
     RemoteBucket,
     make_payload,
-    xml_in,
+    read_xml,
 )
 from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION, Workarounds, tag_header
 
@@ -41,7 +41,7 @@ _PART_BYTES_MAX = 255
 _NOT_PLAIN = re.compile(r"[^ -~]")
 
 
-class _Probe(NamedTuple):
+class _ProbeUpload(NamedTuple):
     id: str
     name: str
     """The key under which the target would store the file."""
@@ -57,14 +57,14 @@ class StoreProbes:
     can_abort: bool = True
     """False if a test multipart upload could not be aborted."""
 
-    _kept: set[re.Pattern[str]] = attrs.field(factory=set)
+    _safe_patterns: set[re.Pattern[str]] = attrs.field(factory=set)
     """The unusual key patterns that the target is known to preserve."""
 
-    _knows_tags: bool | None = None
+    _supports_tags: bool | None = None
     _encryption: Headers | None = None
     """The headers that enable encryption on the target, or None until probed."""
 
-    async def explain_name(self, key: str) -> str:
+    async def find_name_problem(self, key: str) -> str:
         """Return why the target cannot store this key, or "" if it can."""
         if ".." in key.split("/"):
             return "The name has a `..` segment, which some stores resolve outside the bucket."
@@ -81,10 +81,10 @@ class StoreProbes:
                 "Unicode normalization. Rename one of them."
             )
         patterns = {pattern for pattern in _UNUSUAL_PATTERNS if pattern.search(key)}
-        if patterns <= self._kept:
+        if patterns <= self._safe_patterns:
             return ""
         try:
-            async with self._probe(key, {}) as probe:
+            async with self._probe_upload(key, {}) as probe:
                 stored_key = probe.name
         except StoreRefused as error:
             if error.status not in (400, 414) or error.is_down:
@@ -96,7 +96,7 @@ class StoreProbes:
                 f"The target would store the file as {stored_key!r}, which could overwrite another "
                 "file."
             )
-        self._kept |= patterns
+        self._safe_patterns |= patterns
         return ""
 
     async def _has_unicode_collision(self, key: str) -> bool:
@@ -136,39 +136,43 @@ class StoreProbes:
 
     async def _probe_encryption(self, key: str, request_headers: Headers) -> Headers | None:
         """Return the encryption headers of a test upload, or None if it is unencrypted."""
-        async with self._probe(key, request_headers) as probe:
+        async with self._probe_upload(key, request_headers) as probe:
             headers = probe.headers
             if ENCRYPTION not in headers:  # MinIO reports encryption only for UploadPart.
                 headers = (await self.target.put_part(key, probe.id, 1, make_payload(b"?"))).headers
         encryption = {name: headers[name] for name in (ENCRYPTION, _KMS_KEY) if name in headers}
         return encryption if ENCRYPTION in encryption else None
 
-    async def knows_tags(self, key: str) -> bool:
+    async def check_tag_support(self, key: str) -> bool:
         """Return False if the target does not support tags. Garage drops them silently."""
-        if self._knows_tags is None:
-            response = await self.target.ask("GET", key, {"tagging": ""}, accept=range(400, 502))
+        if self._supports_tags is None:
+            response = await self.target.request(
+                "GET", key, {"tagging": ""}, accept=range(400, 502)
+            )
             if response.status not in (429, 500):
-                self._knows_tags = response.status not in (405, 501)
-        return self._knows_tags is not False
+                self._supports_tags = response.status not in (405, 501)
+        return self._supports_tags is not False
 
-    async def can_tag(self, key: str, tags: Mapping[str, str]) -> bool:
+    async def probe_tagging(self, key: str, tags: Mapping[str, str]) -> bool:
         """Return True if the target supports these tags and the access key may set them."""
         workarounds = Workarounds(self.target)
-        async with self._probe(key, tag_header(tags), workarounds):
-            return not workarounds.omissions and await self.knows_tags(key)
+        async with self._probe_upload(key, tag_header(tags), workarounds):
+            return not workarounds.omissions and await self.check_tag_support(key)
 
     @asynccontextmanager
-    async def _probe(
+    async def _probe_upload(
         self, key: str, headers: Headers, workarounds: Workarounds | None = None
-    ) -> AsyncIterator[_Probe]:
+    ) -> AsyncIterator[_ProbeUpload]:
         """Start a multipart upload, and abort it on exit."""
-        create_upload = partial(self.target.ask, "POST", key, {"uploads": ""})
+        create_upload = partial(self.target.request, "POST", key, {"uploads": ""})
         headers = {b"content-type": b"binary/octet-stream", **headers}
         response = await (workarounds or Workarounds(self.target)).send(
             "begin", create_upload, headers
         )
-        root = xml_in(response)
-        probe = _Probe(root.findtext("UploadId", ""), root.findtext("Key", key), response.headers)
+        root = read_xml(response)
+        probe = _ProbeUpload(
+            root.findtext("UploadId", ""), root.findtext("Key", key), response.headers
+        )
         try:
             yield probe
         finally:

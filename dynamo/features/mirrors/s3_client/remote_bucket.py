@@ -18,10 +18,15 @@ from dynamo.features.access.rules.signature_v4 import RequestLine
 from dynamo.features.deliveries.http_client.client import TargetClient
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
-from dynamo.features.mirrors.remotes import Remotes
+from dynamo.features.mirrors.remotes import RemoteRegistry
 from dynamo.features.mirrors.rules.configuration import Remote
-from dynamo.features.mirrors.s3_client.errors import StoreRefused, StoreRequest, is_error
-from dynamo.features.mirrors.s3_client.listing import Listed, make_query, read_page, start_query
+from dynamo.features.mirrors.s3_client.errors import StoreRefused, StoreRequest, is_error_document
+from dynamo.features.mirrors.s3_client.listing import (
+    ListingEntry,
+    make_listing_query,
+    make_start_query,
+    parse_listing,
+)
 from dynamo.features.mirrors.s3_client.signing import StoreSigner, guess_region
 from dynamo.features.s3.multipart.stored_parts import PARTS_MAX
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
@@ -32,21 +37,21 @@ from dynamo.text.xml_tree import read_tree
 BUFFERED_BYTES_MAX = 8 * 1024 * 1024
 """Maximum body size buffered in memory. Larger bodies are read twice, once for checksums."""
 
-ANSWER_BYTES_MAX = 4 * 1024 * 1024
+RESPONSE_BYTES_MAX = 4 * 1024 * 1024
 
 EMPTY_PAGES_MAX = 10_000
 """Maximum consecutive empty listing pages, which many delete markers can cause."""
 
-COMPLETION_S = 1200.0
+COMPLETION_TIMEOUT_S = 1200.0
 """Timeout for CompleteMultipartUpload."""
 
-PAUSES_S = (0.2, 1.0, 5.0)
+RETRY_DELAYS_S = (0.2, 1.0, 5.0)
 """Retry delays for idempotent requests after status 500."""
 
 _SLICES_PER_S = 10
 
 Headers = Mapping[bytes, bytes]
-Pieces = Callable[[], AsyncGenerator[bytes, None]]
+PieceSource = Callable[[], AsyncGenerator[bytes, None]]
 
 
 class Payload(NamedTuple):
@@ -55,7 +60,7 @@ class Payload(NamedTuple):
     size: int
     md5: bytes
     sha256: bytes
-    data: bytes | Pieces
+    data: bytes | PieceSource
 
 
 def make_payload(data: bytes) -> Payload:
@@ -64,7 +69,9 @@ def make_payload(data: bytes) -> Payload:
 
 
 @asynccontextmanager
-async def read_payload(pieces: Pieces, size: int, memory: MemoryBudget) -> AsyncIterator[Payload]:
+async def read_payload(
+    pieces: PieceSource, size: int, memory: MemoryBudget
+) -> AsyncIterator[Payload]:
     """Checksum the `size` bytes that `pieces()` yields, and provide them as a request body.
 
     The body is buffered only if twice its size fits the memory budget, as concatenation copies it.
@@ -90,7 +97,7 @@ def piece_bytes(size: int) -> int:
     return max(BUFFERED_BYTES_MAX, -(-size // (PARTS_MAX * CHUNK_BYTES)) * CHUNK_BYTES)
 
 
-NOTHING = make_payload(b"")
+EMPTY_PAYLOAD = make_payload(b"")
 
 
 @attrs.define(eq=False)
@@ -99,7 +106,7 @@ class RemoteBucket:
 
     client: TargetClient
     remote: Remote
-    remotes: Remotes
+    remotes: RemoteRegistry
     """Decrypts the secret key of `remote`."""
     name: str
     clock: IReactorTime
@@ -115,14 +122,14 @@ class RemoteBucket:
         url = self.client.url
         self.signer = StoreSigner(url, guess_region(url, self.remote.region), self.wall_ms)
 
-    async def ask(
+    async def request(
         self,
         method: str,
         key: str = "",
         query: Mapping[str, str] = {},
         *,
         headers: Mapping[bytes, bytes] = {},
-        body: Payload = NOTHING,
+        body: Payload = EMPTY_PAYLOAD,
         accept: Container[int] = (),
     ) -> TargetResponse:
         """Send a request for the object `key`, or for the bucket if `key` is empty.
@@ -130,17 +137,17 @@ class RemoteBucket:
         Raise `StoreRefused` for an error status not in `accept`, and `DeliveryFailed` on transport
         errors.
         """
-        store_key = self.remotes.secret_of(self.remote)
+        store_key = self.remotes.decrypt_key(self.remote)
         request = StoreRequest(method, key, query, store_key.id, bool(store_key.session_token))
         # A second PUT or DELETE of a file could add a second version.
-        delays_s = [*PAUSES_S] if method in ("GET", "HEAD") or "uploadId" in query else []
+        delays_s = [*RETRY_DELAYS_S] if method in ("GET", "HEAD") or "uploadId" in query else []
         is_corrected = False
         while True:
-            response = await self._exchange(request, headers, body, store_key)
-            if response.status < 300 and not (method != "GET" and is_error(response.body)):
+            response = await self._send_request(request, headers, body, store_key)
+            if response.status < 300 and not (method != "GET" and is_error_document(response.body)):
                 break
             error = StoreRefused(response, request)
-            if not is_corrected and self.signer.learn_from(error):
+            if not is_corrected and self.signer.adapt_to_error(error):
                 is_corrected = True
             elif error.status == 500 and delays_s:
                 await deferLater(self.clock, delays_s.pop(0))  # type: ignore[arg-type]
@@ -156,22 +163,24 @@ class RemoteBucket:
             and query.keys() <= {"versionId"}
             and _is_decompressed(response)
         ):
-            compressed = await self._exchange(request, headers, body, store_key, takes_packed=True)
+            compressed = await self._send_request(
+                request, headers, body, store_key, accepts_compression=True
+            )
             response = (
                 response if compressed.status >= 300 or _is_decompressed(compressed) else compressed
             )
-        if response.is_cut:
+        if response.is_truncated:
             raise DeliveryFailed("The target's response is too large or truncated.")
         return response
 
-    async def _exchange(
+    async def _send_request(
         self,
         request: StoreRequest,
         headers: Headers,
         body: Payload,
         store_key: StoreKey,
         *,
-        takes_packed: bool = False,
+        accepts_compression: bool = False,
     ) -> TargetResponse:
         method = request.method.encode()
         path = quote(f"/{self.name}/{request.key}" if request.key else f"/{self.name}").encode()
@@ -182,9 +191,9 @@ class RemoteBucket:
             fields[b"content-md5"] = base64.b64encode(body.md5)
         if store_key.id:
             fields = self.signer.sign(RequestLine(method, path, query, fields), store_key)
-        if takes_packed:  # Unsigned, because Cloudflare rewrites this header.
+        if accepts_compression:  # Unsigned, because Cloudflare rewrites this header.
             fields[b"accept-encoding"] = b"gzip, br, zstd"
-        pieces = self._throttled(body)
+        pieces = self._throttle_body(body)
         is_unthrottled = not (self.remote.bytes_per_s and body.size)
         is_completion = method == b"POST" and "uploadId" in request.query
         try:
@@ -194,17 +203,17 @@ class RemoteBucket:
                 fields,
                 body.data if is_unthrottled and isinstance(body.data, bytes) else pieces,
                 length=body.size,
-                answer_bytes_max=ANSWER_BYTES_MAX,
-                answer_s=COMPLETION_S if is_completion else None,
+                response_bytes_max=RESPONSE_BYTES_MAX,
+                response_timeout_s=COMPLETION_TIMEOUT_S if is_completion else None,
             )
         finally:
             with suppress(RuntimeError):  # The connection is still reading it, and will close it.
                 await pieces.aclose()
 
-    async def _throttled(self, body: Payload) -> AsyncGenerator[bytes, None]:
+    async def _throttle_body(self, body: Payload) -> AsyncGenerator[bytes, None]:
         """Yield a body within the bandwidth limit shared by all requests of this mirror."""
         rate = self.remote.bytes_per_s
-        pieces = _once(body.data) if isinstance(body.data, bytes) else body.data()
+        pieces = _yield_once(body.data) if isinstance(body.data, bytes) else body.data()
         async with aclosing(pieces):
             async for piece in pieces:
                 slice_bytes = rate // _SLICES_PER_S or body.size or 1
@@ -221,7 +230,7 @@ class RemoteBucket:
 
     async def head(self, key: str, version_id: str = "") -> TargetResponse:
         query = {"versionId": version_id} if version_id else {}
-        response = await self.ask("HEAD", key, query, accept=(400, 403, 404))
+        response = await self.request("HEAD", key, query, accept=(400, 403, 404))
         if response.status not in (400, 403):
             return response
         # HEAD errors have no body, so use a listing to reveal credential problems.
@@ -240,24 +249,24 @@ class RemoteBucket:
         self, key: str, upload_id: str, number: int, body: Payload
     ) -> TargetResponse:
         query = {"partNumber": str(number), "uploadId": upload_id}
-        return await self.ask("PUT", key, query, body=body)
+        return await self.request("PUT", key, query, body=body)
 
     async def abort_upload(self, key: str, upload_id: str) -> None:
         if upload_id:  # Without an upload id, this request could delete the object.
-            await self.ask("DELETE", key, {"uploadId": upload_id})
+            await self.request("DELETE", key, {"uploadId": upload_id})
 
     async def list_page(
         self, prefix: str, after: tuple[str, str], *, with_versions: bool
-    ) -> tuple[list[Listed], bool]:
+    ) -> tuple[list[ListingEntry], bool]:
         """Return the entries after a (key, version id), and whether more follow. Skip empty
         pages."""
-        query = make_query(prefix, with_versions=with_versions)
-        start = start_query(*after, with_versions=with_versions)
+        query = make_listing_query(prefix, with_versions=with_versions)
+        start = make_start_query(*after, with_versions=with_versions)
         for _ in range(EMPTY_PAGES_MAX):
-            root = xml_in(await self.ask("GET", query=query | start))
+            root = read_xml(await self.request("GET", query=query | start))
             if not root.tag.startswith("List"):
-                raise _not_a_store()
-            entries, next_start = read_page(root, with_versions=with_versions)
+                raise _not_s3_error()
+            entries, next_start = parse_listing(root, with_versions=with_versions)
             # Some providers include the start key in the listing.
             new_entries = [entry for entry in entries if after[1] or entry.key > after[0]]
             if new_entries or next_start is None:
@@ -268,16 +277,16 @@ class RemoteBucket:
         raise DeliveryFailed("The target's listing does not terminate.")
 
 
-def etag_in(response: TargetResponse) -> str:
+def read_etag(response: TargetResponse) -> str:
     return response.headers.get(b"etag", b"").decode("latin-1").removeprefix("W/").strip('"')
 
 
-def xml_in(response: TargetResponse) -> Element:
+def read_xml(response: TargetResponse) -> Element:
     """Parse an XML response. Raise `StoreRefused` for an error document, even with status 200."""
     try:
         root = read_tree(response.body.lstrip())
     except ValueError:
-        raise _not_a_store() from None
+        raise _not_s3_error() from None
     if root.tag == "Error":
         raise StoreRefused(response)
     return root
@@ -292,10 +301,10 @@ def _is_decompressed(response: TargetResponse) -> bool:
     return response.status < 300 and (is_weak or b"content-length" not in response.headers)
 
 
-async def _once(data: bytes) -> AsyncGenerator[bytes, None]:
+async def _yield_once(data: bytes) -> AsyncGenerator[bytes, None]:
     yield data
 
 
-def _not_a_store() -> DeliveryFailed:
+def _not_s3_error() -> DeliveryFailed:
     reason = "The response is not from an S3 API. Check the port in the URL."
     return DeliveryFailed(reason, is_down=True)

@@ -63,7 +63,7 @@ class StoreSigner:
         fields[b"authorization"] = b"%b Credential=%b/%b, SignedHeaders=%b, Signature=%b" % parts
         return fields
 
-    def learn_from(self, error: StoreRefused) -> bool:
+    def adapt_to_error(self, error: StoreRefused) -> bool:
         """Adopt the region or time from an error response. Return False if it has neither."""
         if error.store_code in ("AuthorizationHeaderMalformed", "InvalidRegion") and error.region:
             self.region = error.region

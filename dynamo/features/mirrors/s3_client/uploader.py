@@ -16,21 +16,21 @@ from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
-from dynamo.features.mirrors.s3_client.labels import LABEL, headers_of, label_of, write_label
+from dynamo.features.mirrors.s3_client.labels import LABEL, encode_label, make_headers, make_label
 from dynamo.features.mirrors.s3_client.probes import StoreProbes
 from dynamo.features.mirrors.s3_client.remote_bucket import (
     BUFFERED_BYTES_MAX,
     Headers,
     Payload,
     RemoteBucket,
-    etag_in,
     make_payload,
     piece_bytes,
+    read_etag,
     read_payload,
-    xml_in,
+    read_xml,
 )
 from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION, TAGS, Workarounds, tag_header
-from dynamo.features.mirrors.source_bucket import Original, SourceBucket
+from dynamo.features.mirrors.source_bucket import SourceBucket, SourceVersion
 from dynamo.features.tags.rules import tags_of
 from dynamo.kernel.model.formats.parts import PARTS_META
 
@@ -44,7 +44,7 @@ FAILURES_MAX = 3
 """Number of 500 errors after which an upload restarts. Ceph returns 500 for an unknown upload."""
 
 _MD5 = re.compile("[0-9a-f]{32}")
-_NO_TAGS = (400, 403, 405, 501)
+_NO_TAGS_STATUSES = (400, 403, 405, 501)
 """Statuses meaning that tagging is unsupported or not permitted."""
 
 Spans = Sequence[tuple[int, int]]
@@ -52,7 +52,7 @@ Spans = Sequence[tuple[int, int]]
 
 
 @attrs.define
-class _Unfinished:
+class _PendingUpload:
     """A multipart upload in progress."""
 
     label: str
@@ -72,21 +72,21 @@ class Uploader:
     """Request size limit, lowered when the target or a proxy rejects a body as too large."""
 
     _needs_even_parts: bool = False
-    _unfinished: dict[str, _Unfinished] = attrs.field(factory=dict)
+    _pending_uploads: dict[str, _PendingUpload] = attrs.field(factory=dict)
 
     async def put(
-        self, source: SourceBucket, original: Original, condition: Headers
+        self, source: SourceBucket, original: SourceVersion, condition: Headers
     ) -> TargetResponse:
         """Upload a loaded version, conditionally if the target supports that.
 
         The original part sizes are used to preserve the ETag, or equal ones if they are rejected.
         """
         version = original.version
-        headers = {**headers_of(version), LABEL: write_label(original)}
+        headers = {**make_headers(version), LABEL: encode_label(original)}
         headers |= tag_header(tags_of(version))
         if key_kind(version):
             headers |= await self.probes.find_encryption(original.key)
-        if TAGS in headers and not await self.probes.knows_tags(original.key):
+        if TAGS in headers and not await self.probes.check_tag_support(original.key):
             self.workarounds.omissions.add("tags")
         put_in_parts = partial(self._put_in_parts, source, original, headers, condition)
         even_spans = _split_evenly(version.size)
@@ -98,13 +98,13 @@ class Uploader:
         try:
             if spans:
                 return await put_in_parts(spans)
-            async with _read(source, original, 0, version.size) as body:
-                put_object = partial(self.target.ask, "PUT", original.key, body=body)
+            async with _read_range(source, original, 0, version.size) as body:
+                put_object = partial(self.target.request, "PUT", original.key, body=body)
                 response = await self.workarounds.send("put", put_object, {**headers, **condition})
                 return _verify_etag(response, body)
         except StoreRefused as error:
             is_too_large = error.status == 413 or error.store_code == "EntityTooLarge"
-            is_completion = error.asked.method == "POST" and "uploadId" in error.asked.query
+            is_completion = error.request.method == "POST" and "uploadId" in error.request.query
             if is_too_large and largest_bytes > even_spans[0][1]:
                 self._body_bytes_max = min(self._body_bytes_max, largest_bytes - 1)
             elif is_uneven and is_completion and error.status == 400 and not error.is_down:
@@ -116,20 +116,20 @@ class Uploader:
     async def _put_in_parts(
         self,
         source: SourceBucket,
-        original: Original,
+        original: SourceVersion,
         headers: Headers,
         condition: Headers,
         spans: Spans,
     ) -> TargetResponse:
         key = original.key
-        upload = await self._begin(key, label_of(original), spans, headers)
+        upload = await self._begin_upload(key, make_label(original), spans, headers)
         try:
             for start, stop in spans[len(upload.etags) :]:
                 number = len(upload.etags) + 1
-                async with _read(source, original, start, stop) as part:
+                async with _read_range(source, original, start, stop) as part:
                     response = await self.target.put_part(key, upload.id, number, part)
                 # Another task, such as a repair, may send the same upload.
-                upload.etags[number - 1 : number] = [etag_in(_verify_etag(response, part))]
+                upload.etags[number - 1 : number] = [read_etag(_verify_etag(response, part))]
                 del part
                 upload.failures = 0
             parts_xml = "".join(
@@ -140,7 +140,7 @@ class Uploader:
                 f"<CompleteMultipartUpload>{parts_xml}</CompleteMultipartUpload>".encode()
             )
             complete_upload = partial(
-                self.target.ask, "POST", key, {"uploadId": upload.id}, body=body
+                self.target.request, "POST", key, {"uploadId": upload.id}, body=body
             )
             response = await self.workarounds.send("complete", complete_upload, condition)
         except StoreRefused as error:
@@ -149,45 +149,47 @@ class Uploader:
                 error.status < 500 and not error.is_down and error.store_code != "RequestTimeout"
             )
             if is_final or upload.failures >= FAILURES_MAX:
-                await self.abort_upload_of(key)
+                await self.abort_pending_upload(key)
             raise
         # Status 200 with only whitespace means that completion started, not that it finished.
         if b"CompleteMultipartUploadResult" not in response.body:
             raise DeliveryFailed("The target did not confirm completion of the multipart upload.")
-        self._unfinished.pop(key, None)
+        self._pending_uploads.pop(key, None)
         return response
 
-    async def _begin(self, key: str, label: str, spans: Spans, headers: Headers) -> _Unfinished:
+    async def _begin_upload(
+        self, key: str, label: str, spans: Spans, headers: Headers
+    ) -> _PendingUpload:
         """Start or resume the multipart upload of a version."""
-        upload = self._unfinished.get(key)
+        upload = self._pending_uploads.get(key)
         if upload is not None and (upload.label, upload.spans) == (label, spans):
             return upload
-        await self.abort_upload_of(key)
-        if len(self._unfinished) >= UNFINISHED_MAX:
-            await self.abort_upload_of(next(iter(self._unfinished)))
-        create_upload = partial(self.target.ask, "POST", key, {"uploads": ""})
-        upload_id = xml_in(await self.workarounds.send("begin", create_upload, headers)).findtext(
+        await self.abort_pending_upload(key)
+        if len(self._pending_uploads) >= UNFINISHED_MAX:
+            await self.abort_pending_upload(next(iter(self._pending_uploads)))
+        create_upload = partial(self.target.request, "POST", key, {"uploads": ""})
+        upload_id = read_xml(await self.workarounds.send("begin", create_upload, headers)).findtext(
             "UploadId", ""
         )
-        upload = self._unfinished[key] = _Unfinished(label, spans, upload_id)
+        upload = self._pending_uploads[key] = _PendingUpload(label, spans, upload_id)
         return upload
 
-    async def abort_upload_of(self, key: str) -> None:
+    async def abort_pending_upload(self, key: str) -> None:
         """Abort the interrupted upload of a file, if there is one."""
-        upload = self._unfinished.pop(key, None)
+        upload = self._pending_uploads.pop(key, None)
         if upload is not None:
             with suppress(DeliveryFailed):
                 await self.target.abort_upload(key, upload.id)
 
-    async def match_tags(
+    async def sync_tags(
         self, key: str, query: Mapping[str, str], tags: Mapping[str, str], *, writes: bool
     ) -> Literal["equal", "different", "lacking"]:
         """Compare the tags of the version selected by `query`, and update them if `writes`.
 
         "lacking" means that the tags are unsupported or not permitted.
         """
-        response = await self._ask_for_tags(key, query)
-        target_tags = _tags_in(response)
+        response = await self._request_tags(key, query)
+        target_tags = _parse_tags(response)
         if (target_tags or {}) == tags:
             return "equal"
         if target_tags is None:
@@ -196,7 +198,7 @@ class Uploader:
             is_possible = await self._write_tags(key, query, tags)
         else:
             # Backblaze B2 returns an empty tag set, but rejects writing tags.
-            is_possible = bool(target_tags) or await self.probes.can_tag(key, tags)
+            is_possible = bool(target_tags) or await self.probes.probe_tagging(key, tags)
         if not is_possible:
             self.workarounds.omissions.add(
                 "tags" + " (or the key may not read them)" * (response.status == 403)
@@ -205,10 +207,12 @@ class Uploader:
 
     async def read_tags(self, key: str, query: Mapping[str, str]) -> dict[str, str] | None:
         """Return the tags of the version selected by `query`, or None if unavailable."""
-        return _tags_in(await self._ask_for_tags(key, query))
+        return _parse_tags(await self._request_tags(key, query))
 
-    async def _ask_for_tags(self, key: str, query: Mapping[str, str]) -> TargetResponse:
-        return await self.target.ask("GET", key, {**query, "tagging": ""}, accept=(*_NO_TAGS, 404))
+    async def _request_tags(self, key: str, query: Mapping[str, str]) -> TargetResponse:
+        return await self.target.request(
+            "GET", key, {**query, "tagging": ""}, accept=(*_NO_TAGS_STATUSES, 404)
+        )
 
     async def _write_tags(
         self, key: str, query: Mapping[str, str], tags: Mapping[str, str]
@@ -220,36 +224,38 @@ class Uploader:
         )
         document = f"<Tagging><TagSet>{pairs}</TagSet></Tagging>" if tags else ""
         send_tags = partial(
-            self.target.ask, "PUT" if tags else "DELETE", key, {**query, "tagging": ""}
+            self.target.request, "PUT" if tags else "DELETE", key, {**query, "tagging": ""}
         )
-        response = await send_tags(body=make_payload(document.encode()), accept=_NO_TAGS)
-        return response.status not in _NO_TAGS
+        response = await send_tags(body=make_payload(document.encode()), accept=_NO_TAGS_STATUSES)
+        return response.status not in _NO_TAGS_STATUSES
 
     async def delete(self, key: str, condition: Headers) -> None:
         """Delete an object, conditionally if the target supports that."""
-        await self.workarounds.send("delete", partial(self.target.ask, "DELETE", key), condition)
+        await self.workarounds.send(
+            "delete", partial(self.target.request, "DELETE", key), condition
+        )
 
 
-async def _find_spans(source: SourceBucket, original: Original) -> Spans:
+async def _find_spans(source: SourceBucket, original: SourceVersion) -> Spans:
     """Return the part ranges that preserve a version's ETag, or none for a single PUT."""
     version = original.version
     if PARTS_META in version.meta:
-        assert original.found is not None
-        parts = await source.coordinator.contents.parts(original.found, version)
+        assert original.read_result is not None
+        parts = await source.coordinator.contents.parts(original.read_result, version)
         ends = [*accumulate(part.size for part in parts)]
         return list(pairwise([0, *ends])) or _split_evenly(version.size)
     is_single_put = version.size <= BUFFERED_BYTES_MAX or _MD5.fullmatch(version.etag)
     return [] if is_single_put else _split_evenly(version.size)
 
 
-def _tags_in(response: TargetResponse) -> dict[str, str] | None:
+def _parse_tags(response: TargetResponse) -> dict[str, str] | None:
     if response.status == 404:  # Some providers return 404 for an untagged object.
         return {}
     # Providers that ignore `?tagging` return the object itself.
     if response.status != 200 or b"<Tag" not in response.body[:200]:
         return None
     return {
-        tag.findtext("Key", ""): tag.findtext("Value", "") for tag in xml_in(response).iter("Tag")
+        tag.findtext("Key", ""): tag.findtext("Value", "") for tag in read_xml(response).iter("Tag")
     }
 
 
@@ -265,14 +271,14 @@ def _is_uneven(spans: Spans) -> bool:
 
 def _verify_etag(response: TargetResponse, body: Payload) -> TargetResponse:
     """Raise `DeliveryFailed` if the returned ETag does not match the uploaded body's MD5."""
-    etag = etag_in(response).lower()
+    etag = read_etag(response).lower()
     if etag != body.md5.hex() and _MD5.fullmatch(etag) and ENCRYPTION not in response.headers:
         raise DeliveryFailed("The ETag returned by the target does not match the uploaded data.")
     return response
 
 
-def _read(
-    source: SourceBucket, original: Original, start: int, stop: int
+def _read_range(
+    source: SourceBucket, original: SourceVersion, start: int, stop: int
 ) -> AbstractAsyncContextManager[Payload]:
     pieces = partial(source.stream, original, start, stop)
     return read_payload(pieces, stop - start, source.coordinator.bodies.budget)

@@ -17,7 +17,7 @@ from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
 from dynamo.features.mirrors.s3_client.header_encoding import META, encode_ascii
 from dynamo.features.mirrors.s3_client.labels import LABEL, move_label
-from dynamo.features.mirrors.s3_client.remote_bucket import Headers, RemoteBucket, etag_in
+from dynamo.features.mirrors.s3_client.remote_bucket import Headers, RemoteBucket, read_etag
 
 ENCRYPTION = b"x-amz-server-side-encryption"
 TAGS = b"x-amz-tagging"
@@ -32,7 +32,7 @@ RETRY_S = 3600.0
 META_BYTES_MAX = 2048
 """Metadata size that all providers accept, including full header names."""
 
-Ask = Callable[..., Awaitable[TargetResponse]]
+SendRequest = Callable[..., Awaitable[TargetResponse]]
 """A function that sends a prepared request with the given `headers`."""
 
 _CONDITIONS = (b"if-match", b"if-none-match")
@@ -47,7 +47,7 @@ class Workaround:
 
     change: Callable[[Headers], Headers]
     may_help: Callable[[StoreRefused], bool]
-    lasts_s: float = 0.0
+    cache_s: float = 0.0
     """How long a successful workaround is cached, or 0 to apply it to one file only."""
 
     omission: str = ""
@@ -72,7 +72,7 @@ def _encode_as_ascii(headers: Headers) -> Headers:
     return {name: encode_ascii(name, value) for name, value in headers.items()}
 
 
-def _ask_for_encryption(headers: Headers) -> Headers:
+def _request_encryption(headers: Headers) -> Headers:
     return {ENCRYPTION: b"AES256", **headers} if b"content-type" in headers else headers
 
 
@@ -81,16 +81,16 @@ def _shrink_metadata(headers: Headers) -> Headers:
     return move_label(headers) if size > META_BYTES_MAX and LABEL in headers else headers
 
 
-def _is_unknown(error: StoreRefused, pattern: str) -> bool:
+def _is_unsupported(error: StoreRefused, pattern: str) -> bool:
     """Return True if the error suggests that a header matching `pattern` is unsupported."""
-    if match := re.search(r"\b(x-amz|if)-[a-z-]+", error.said.lower()):
+    if match := re.search(r"\b(x-amz|if)-[a-z-]+", error.store_message.lower()):
         return error.status in (400, 501) and bool(re.search(pattern, match[0]))
     return error.status == 501 or error.store_code in ("NotImplemented", "InvalidArgument")
 
 
 def _leave_out_hint(name: bytes) -> Workaround:
     def mentions_header(error: StoreRefused) -> bool:
-        return error.status == 400 and name.decode() in error.said.lower()
+        return error.status == 400 and name.decode() in error.store_message.lower()
 
     return Workaround(
         _without(name), mentions_header, omission=f"the header {name.decode().title()}"
@@ -102,15 +102,15 @@ _WORKAROUNDS = (
     Workaround(_unquote_etag, lambda error: error.status == 412, inf),
     Workaround(
         _without(*_CONDITIONS),
-        lambda error: error.status == 412 or _is_unknown(error, "-match"),
+        lambda error: error.status == 412 or _is_unsupported(error, "-match"),
         RETRY_S,
     ),
     Workaround(_shrink_metadata, lambda error: error.status in (400, 431)),
     # Not cached, so that non-ASCII values which the target accepts stay unencoded.
-    Workaround(_encode_as_ascii, lambda error: error.status == 400 or error.is_about_signature),
+    Workaround(_encode_as_ascii, lambda error: error.status == 400 or error.is_signature_error),
     # Many policies at AWS deny each upload that does not ask for encryption.
-    Workaround(_ask_for_encryption, lambda error: error.store_code == "AccessDenied", RETRY_S),
-    Workaround(_without(TAGS), lambda error: _is_unknown(error, "tagging"), RETRY_S, "tags"),
+    Workaround(_request_encryption, lambda error: error.store_code == "AccessDenied", RETRY_S),
+    Workaround(_without(TAGS), lambda error: _is_unsupported(error, "tagging"), RETRY_S, "tags"),
     Workaround(
         _without(TAGS),
         lambda error: error.store_code in ("AccessDenied", "InvalidTag", "BadRequest"),
@@ -130,10 +130,12 @@ class Workarounds:
     omissions: set[str] = attrs.field(factory=set)
     """Kinds of metadata that were omitted from some copies."""
 
-    _until: dict[tuple[str, Workaround], float] = attrs.field(factory=dict)
+    _expires_at: dict[tuple[str, Workaround], float] = attrs.field(factory=dict)
     """Expiry time of each cached workaround, by operation."""
 
-    async def send(self, operation: str, send_request: Ask, headers: Headers) -> TargetResponse:
+    async def send(
+        self, operation: str, send_request: SendRequest, headers: Headers
+    ) -> TargetResponse:
         """Send a request with as few workarounds as the target needs.
 
         They are cached per `operation`, since header support varies between operations. A 412 that
@@ -141,36 +143,40 @@ class Workarounds:
         """
         now = self.target.clock.seconds()
         cached_fixes = frozenset(
-            fix for fix in _WORKAROUNDS if self._until.get((operation, fix), 0) > now
+            fix for fix in _WORKAROUNDS if self._expires_at.get((operation, fix), 0) > now
         )
         candidates = [cached_fixes]
-        header_variants = [_apply(cached_fixes, headers)]
+        header_variants = [_apply_workarounds(cached_fixes, headers)]
         errors: list[StoreRefused] = []
         while candidates and len(errors) < ATTEMPTS_MAX:
             fixes = candidates.pop(0)
-            fixed_headers = _apply(fixes, headers)
+            fixed_headers = _apply_workarounds(fixes, headers)
             try:
                 response = await send_request(headers=fixed_headers)
             except StoreRefused as error:
-                if error.status == 412 and not await self._still_holds(error.asked.key, headers):
+                if error.status == 412 and not await self._is_precondition_met(
+                    error.request.key, headers
+                ):
                     raise
                 errors.append(error)
                 extensions = [fixes | {fix} for fix in _WORKAROUNDS if fix.may_help(error)]
                 if not extensions and (error.is_down or error.status in (404, 409, 413, 500)):
                     raise
                 for candidate in extensions:
-                    if (variant := _apply(candidate, headers)) not in header_variants:
+                    if (variant := _apply_workarounds(candidate, headers)) not in header_variants:
                         header_variants.append(variant)
                         candidates.append(candidate)
             else:
-                self._until |= {(operation, fix): now + fix.lasts_s for fix in fixes - cached_fixes}
+                self._expires_at |= {
+                    (operation, fix): now + fix.cache_s for fix in fixes - cached_fixes
+                }
                 self.omissions |= {
                     fix.omission for fix in fixes if fix.change(headers) != headers
                 } - {""}
                 return response
-        raise _choose(errors)
+        raise _find_root_cause(errors)
 
-    async def _still_holds(self, key: str, headers: Mapping[bytes, bytes]) -> bool:
+    async def _is_precondition_met(self, key: str, headers: Mapping[bytes, bytes]) -> bool:
         """Return True if a precondition actually holds, although the target returned 412."""
         if not (key and headers.keys() & _CONDITIONS):
             return False
@@ -178,22 +184,22 @@ class Workarounds:
         if b"if-match" not in headers:
             return head.status == 404
         expected_etag = headers[b"if-match"].decode("latin-1").removeprefix("W/").strip('"')
-        return head.status != 404 and etag_in(head) == expected_etag
+        return head.status != 404 and read_etag(head) == expected_etag
 
 
-def _apply(workarounds: frozenset[Workaround], headers: Headers) -> Headers:
+def _apply_workarounds(workarounds: frozenset[Workaround], headers: Headers) -> Headers:
     for workaround in _WORKAROUNDS:
         headers = workaround.change(headers) if workaround in workarounds else headers
     return headers
 
 
-def _choose(errors: list[StoreRefused]) -> StoreRefused:
+def _find_root_cause(errors: list[StoreRefused]) -> StoreRefused:
     """Return the likely root cause: the first error that is not about an optional header."""
     causes = (
         error
         for error in errors
         if error.status != 412
-        and not error.is_about_signature
-        and not _is_unknown(error, "tagging|-match")
+        and not error.is_signature_error
+        and not _is_unsupported(error, "tagging|-match")
     )
     return next(causes, errors[-1])

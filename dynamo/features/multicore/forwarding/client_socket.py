@@ -25,7 +25,7 @@ class ClientSocket:
         self._handle = handle
         self._reactor = reactor
         self._is_broken = self._has_waited = False
-        self._waiting: tuple[Callable[[bool], None], IDelayedCall] | None = None
+        self._waiter: tuple[Callable[[bool], None], IDelayedCall] | None = None
 
     def has_client_left(self) -> bool:
         """Return True if either side has closed the connection."""
@@ -46,7 +46,7 @@ class ClientSocket:
 
     def wait_until_writable(self, callback: Callable[[bool], None]) -> None:
         """Call `callback(True)` once writable, or `callback(False)` on timeout or disconnect."""
-        self._waiting = callback, self._reactor.callLater(TIMEOUT_S, self._end_wait, False)
+        self._waiter = callback, self._reactor.callLater(TIMEOUT_S, self._end_wait, False)
         self._has_waited = True
         self._reactor.addWriter(self)
 
@@ -60,15 +60,15 @@ class ClientSocket:
             os.close(self._handle)
 
     def _stop_waiting(self) -> None:
-        waiter, self._waiting = self._waiting, None
+        waiter, self._waiter = self._waiter, None
         if waiter is not None:
             self._reactor.removeWriter(self)
             if waiter[1].active():
                 waiter[1].cancel()
 
     def _end_wait(self, is_writable: bool) -> None:
-        if self._waiting is not None:
-            callback = self._waiting[0]
+        if self._waiter is not None:
+            callback = self._waiter[0]
             self._stop_waiting()
             callback(is_writable)
 

@@ -26,7 +26,7 @@ from dynamo.http.request_head import RequestHead
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.stalls import timed
 
-PASSED_MAX = 250
+IN_FLIGHT_MAX = 250
 """Maximum requests in flight per connection. Linux passes up to 253 descriptors per call."""
 
 EARLY_FLUSH_MIN = 4
@@ -35,7 +35,7 @@ EARLY_FLUSH_MIN = 4
 _BUFFER = memoryview(bytearray(256 * 1024))
 """A shared read buffer, since allocating one would cost more than the read."""
 
-_HANDLES_BYTES = socket.CMSG_SPACE((PASSED_MAX + 1) * array("i").itemsize)
+_HANDLES_BYTES = socket.CMSG_SPACE((IN_FLIGHT_MAX + 1) * array("i").itemsize)
 _LOST_HANDLES = int(socket.MSG_CTRUNC)
 """The flag for descriptors that were dropped because this process hit its open file limit."""
 
@@ -143,13 +143,13 @@ class WorkerConnection:
         self._reactor = reactor
         self._budget = budget
         self._receive = receive
-        self._lost = on_lost
+        self._on_lost = on_lost
         self._messages: list[LinkMessage] = []
         self._handles: list[int] = []
         """Descriptors to send with the next write, and then close."""
         self._unsent = bytearray()
         self._unread = bytearray()
-        self._counted = 0
+        self._charged_bytes = 0
         self._will_flush = False
         self.handles: deque[int] = deque()
         """Received descriptors, in message order. The consumer must close them."""
@@ -158,7 +158,7 @@ class WorkerConnection:
     @property
     def is_blocked(self) -> bool:
         """True while the send buffer is full or the current batch has no space for descriptors."""
-        return self._counted > 0 or len(self._handles) >= PASSED_MAX
+        return self._charged_bytes > 0 or len(self._handles) >= IN_FLIGHT_MAX
 
     def send(self, message: LinkMessage, handle: int | None = None) -> None:
         """Queue a message, and optionally a descriptor, for the end of this reactor iteration."""
@@ -169,7 +169,7 @@ class WorkerConnection:
             self._reactor.callLater(0, self._flush)
         self._messages.append(message)
 
-    def hurry(self) -> None:
+    def flush_early(self) -> None:
         """Flush early if enough messages are queued. This never closes the connection."""
         if len(self._messages) >= EARLY_FLUSH_MIN and not self._handles:
             self._pack()
@@ -203,13 +203,13 @@ class WorkerConnection:
             self.connectionLost()
             return
         del self._unsent[:sent_bytes]
-        if self._unsent or self._counted:
+        if self._unsent or self._charged_bytes:
             (self._reactor.addWriter if self._unsent else self._reactor.removeWriter)(self)
-            self._count(len(self._unsent))
+            self._charge_budget(len(self._unsent))
 
-    def _count(self, size: int) -> None:
-        delta_bytes = size - self._counted
-        self._counted = size
+    def _charge_budget(self, size: int) -> None:
+        delta_bytes = size - self._charged_bytes
+        self._charged_bytes = size
         self._budget.add(delta_bytes)
 
     @timed
@@ -251,8 +251,8 @@ class WorkerConnection:
         self._socket.close()
         for handle in (*self._handles, *self.handles):
             os.close(handle)
-        self._count(0)
-        self._lost()
+        self._charge_budget(0)
+        self._on_lost()
 
     def fileno(self) -> int:
         return self._socket.fileno()

@@ -13,7 +13,7 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.storage.bucket_table import BucketTable
 
 METHODS = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE"))
-_OBJECTS = b"/v1/buckets/"
+_BUCKETS_PREFIX = b"/v1/buckets/"
 
 
 @attrs.define(eq=False)
@@ -31,7 +31,7 @@ class OwnerFinder:
         """
         if head.method not in METHODS:
             return None
-        bucket, key = self._read_s3(head) if is_s3 else self._read_api(head)
+        bucket, key = self._parse_s3_path(head) if is_s3 else self._parse_api_path(head)
         ring = self.view.ring
         local_name = self.view.name
         if bucket is None or not key or not ring.members:
@@ -46,24 +46,28 @@ class OwnerFinder:
                 return owner, owners
         return None
 
-    def needs_all(self, head: RequestHead, is_s3: bool) -> bool:
+    def needs_all_processes(self, head: RequestHead, is_s3: bool) -> bool:
         """Return True for bucket and listing requests on a single host, which need every
         process."""
-        return len(self.view.ring.hosts) == 1 and (is_s3 or head.path.startswith(_OBJECTS[:-1]))
+        return len(self.view.ring.hosts) == 1 and (
+            is_s3 or head.path.startswith(_BUCKETS_PREFIX[:-1])
+        )
 
-    def _read_api(self, head: RequestHead) -> tuple[Bucket | None, bytes]:
-        if not head.path.startswith(_OBJECTS):
+    def _parse_api_path(self, head: RequestHead) -> tuple[Bucket | None, bytes]:
+        if not head.path.startswith(_BUCKETS_PREFIX):
             return None, b""
-        name, _, key = head.path[len(_OBJECTS) :].partition(b"/objects/")
-        return self._bucket(name), key
+        name, _, key = head.path[len(_BUCKETS_PREFIX) :].partition(b"/objects/")
+        return self._find_bucket(name), key
 
-    def _read_s3(self, head: RequestHead) -> tuple[Bucket | None, bytes]:
+    def _parse_s3_path(self, head: RequestHead) -> tuple[Bucket | None, bytes]:
         name, _, key = head.path[1:].partition(b"/")
-        bucket = self._bucket(name)
+        bucket = self._find_bucket(name)
         if bucket is None:
-            return self._bucket(head.fields.get(b"host", b"").partition(b".")[0]), head.path[1:]
+            return self._find_bucket(head.fields.get(b"host", b"").partition(b".")[0]), head.path[
+                1:
+            ]
         return bucket, key
 
-    def _bucket(self, name: bytes) -> Bucket | None:
+    def _find_bucket(self, name: bytes) -> Bucket | None:
         unquoted_name = unquote_to_bytes(name) if b"%" in name else name
         return self.buckets.states.get(unquoted_name.decode(errors="replace"))

@@ -36,17 +36,19 @@ class ForwardedChannel:
 
     guest = False
     is_busy = True
-    counted = 0
+    charged_bytes = 0
     key_id = ""
     factory = None
 
     _socket: ClientSocket | None = None
-    _may_write = _has_asked = False
+    _may_write = _has_requested_socket = False
     _unsent = b""
     _writable: Deferred[None] | None = None
 
-    def __init__(self, message: links.Pass, site: Site, origin: Origin, handle: int | None) -> None:
-        self._passed = message
+    def __init__(
+        self, message: links.Pass, site: Site, origin: ForwarderConnection, handle: int | None
+    ) -> None:
+        self._message = message
         self.site = site
         self._origin = origin
         if handle is not None:
@@ -57,28 +59,28 @@ class ForwardedChannel:
         return self
 
     def getPeer(self) -> IPv4Address | IPv6Address:
-        host, port = self._passed.client
+        host, port = self._message.client
         return IPv6Address("TCP", host, port) if ":" in host else IPv4Address("TCP", host, port)
 
     def getHost(self) -> None:
         """Return None, because the local address is not forwarded."""
 
     def isSecure(self) -> bool:
-        return self._passed.is_secure
+        return self._message.is_secure
 
     @property
     def tls_version(self) -> str | None:
-        return self._passed.tls_version
+        return self._message.tls_version
 
-    def stays_open(self) -> bool:
-        return self._passed.stays_open
+    def decide_keep_alive(self) -> bool:
+        return self._message.stays_open
 
     def idle_since(self) -> None:
         """Return None, because the connection is in use."""
 
     def has_client_left(self, age_s: float = FRESH_S) -> bool:
         """Check for a client disconnect, since either process may have stalled."""
-        if self._socket is None or self.site.reactor.seconds() - self._passed.silent_at < age_s:
+        if self._socket is None or self.site.reactor.seconds() - self._message.silent_at < age_s:
             return False
         return self._socket.has_client_left()
 
@@ -95,30 +97,30 @@ class ForwardedChannel:
 
     def when_writable(self) -> Deferred[None]:
         self._writable = Deferred()
-        self._wait()
+        self._wait_for_client()
         return self._writable
 
     def resume(self, handle: int | None, may_write: bool) -> None:
         """Resume after the forwarder has flushed. `handle` is the client's socket, if just sent."""
         if handle is not None:
             self._socket = ClientSocket(handle, self.site.reactor)
-        self._continue(may_write and self._socket is not None)
+        self._resume_writing(may_write and self._socket is not None)
 
-    def _wait(self) -> None:
+    def _wait_for_client(self) -> None:
         if self._may_write and self._socket is not None:
-            self._socket.wait_until_writable(self._continue)
-        elif self._has_asked or self._passed.is_secure:
+            self._socket.wait_until_writable(self._resume_writing)
+        elif self._has_requested_socket or self._message.is_secure:
             self._send_piece(is_last=False)
         else:
-            self._has_asked = True  # An empty piece asks for the socket.
-            self._origin.link.send(links.AnswerPiece(self._passed.number, b"", False, self.key_id))
+            self._has_requested_socket = True  # An empty piece asks for the socket.
+            self._origin.link.send(links.AnswerPiece(self._message.number, b"", False, self.key_id))
 
-    def _continue(self, may_write: bool) -> None:
+    def _resume_writing(self, may_write: bool) -> None:
         self._may_write = may_write
         data, self._unsent = self._unsent, b""
         self.send(data)
         if data and self.blocked:
-            self._wait()
+            self._wait_for_client()
         elif self._writable is not None:
             writable, self._writable = self._writable, None
             writable.callback(None)
@@ -130,32 +132,32 @@ class ForwardedChannel:
         self.end()
 
     def abort(self) -> None:
-        self._origin.link.send(links.BreakOff(self._passed.number))
+        self._origin.link.send(links.BreakOff(self._message.number))
         self.end()
 
     def _send_piece(self, *, is_last: bool) -> None:
         data, self._unsent = self._unsent, b""
         self._may_write = False
-        self._origin.link.send(links.AnswerPiece(self._passed.number, data, is_last, self.key_id))
+        self._origin.link.send(links.AnswerPiece(self._message.number, data, is_last, self.key_id))
 
     def end(self) -> None:
         """Release the request's resources."""
-        self._origin.requests.pop(self._passed.number, None)
+        self._origin.requests.pop(self._message.number, None)
         if self.key_id:
-            self.site.connections.assign(self, "")  # type: ignore[arg-type]
+            self.site.connections.assign_key(self, "")  # type: ignore[arg-type]
         if self._socket is not None:
             self._socket.close()
             self._socket = None
 
 
-class Origin:
+class ForwarderConnection:
     """An incoming connection from another process that forwards requests."""
 
     def __init__(self, sock: socket.socket, sites: Sequence[Site]) -> None:
         self._sites = sites
         site = sites[0]
         self.link = links.WorkerConnection(
-            sock, site.reactor, site.budget, self._receive, self._lost
+            sock, site.reactor, site.budget, self._receive, self._connection_lost
         )
         self.requests: dict[int, Request] = {}
         """The requests in progress, by their numbers."""
@@ -173,7 +175,7 @@ class Origin:
             else:
                 self.link.send(links.BreakOff(message.number))
                 if (request := self.requests.get(message.number)) is not None:
-                    _cancel(request)
+                    _cancel_request(request)
 
     def _close_tickets(self) -> None:
         if self._tickets is not None:
@@ -201,15 +203,15 @@ class Origin:
         request.body = BufferedBody(message.body)
         site.router.serve(request)
         if request.finished:
-            self.link.hurry()
+            self.link.flush_early()
 
-    def _lost(self) -> None:
+    def _connection_lost(self) -> None:
         self._close_tickets()
         for request in list(self.requests.values()):
-            _cancel(request)
+            _cancel_request(request)
 
 
-def _cancel(request: Request) -> None:
+def _cancel_request(request: Request) -> None:
     channel = request.channel
     request.connectionLost(Failure(ConnectionLost()))
     channel.end()
@@ -222,7 +224,7 @@ class RequestReceiver:
     def __init__(self, address: str, sites: Sequence[Site], reactor: Any) -> None:
         self._sites = sites
         self._reactor = reactor
-        self._origins: list[Origin] = []
+        self._origins: list[ForwarderConnection] = []
         self._socket = socket.socket(socket.AF_UNIX)
         self._socket.setblocking(False)
         self._socket.bind(address)
@@ -239,7 +241,7 @@ class RequestReceiver:
             sock, _ = self._socket.accept()
             if links.is_own_user(sock):
                 self._origins = [origin for origin in self._origins if origin.link.fileno() >= 0]
-                self._origins.append(Origin(sock, self._sites))
+                self._origins.append(ForwarderConnection(sock, self._sites))
             else:
                 sock.close()
 

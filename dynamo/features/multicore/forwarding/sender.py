@@ -23,7 +23,7 @@ from dynamo.kernel.hosts import index_of
 from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.runtime.memory_budget import MemoryBudget
 
-LATE_S = 0.5
+OVERDUE_S = 0.5
 """Response delay after which a process is suspected to hang, and gets no more requests."""
 
 RESTART_WAIT_S = 10.0
@@ -40,58 +40,58 @@ UNRESPONSIVE = (
 
 
 @attrs.define(eq=False)
-class Passed:
+class ForwardedRequest:
     """A request forwarded to another process."""
 
     request: Request
     number: int
-    at: float
+    sent_at: float
 
-    again: Callable[[Request], None]
+    reroute: Callable[[Request], None]
     """Routes the request again."""
 
-    serve_here: Callable[[Request], None]
+    serve_locally: Callable[[Request], None]
 
-    has_given_socket: bool = attrs.field(default=False, kw_only=True)
+    has_sent_socket: bool = attrs.field(default=False, kw_only=True)
 
     ticket: int = attrs.field(default=0, kw_only=True)
     """Sequence number of a forwarded write, or 0 if the request can safely be retried elsewhere."""
 
 
-class Sibling:
+class ForwardingClient:
     """A forwarding client for another local process. `may_be_up()` is its gossip liveness."""
 
     def __init__(
         self, address: str, reactor: Any, budget: MemoryBudget, may_be_up: Callable[[], bool]
     ) -> None:
-        self._is_there = may_be_up
+        self._may_be_up = may_be_up
         self._address = address
         self._reactor = reactor
         self._budget = budget
         self._link: links.WorkerConnection | None = None
-        self._passed: dict[int, Passed] = {}
-        self._numbers = 0
+        self._forwarded: dict[int, ForwardedRequest] = {}
+        self._last_number = 0
         self._tickets: TicketCounter | None = None
         self._last_ticket = 0
-        self._is_watched = self._is_late = False
-        self._next_attempt = 0.0
+        self._has_overdue_timer = self._is_overdue = False
+        self._next_attempt_at = 0.0
         self.down_since: float | None = None
         """When the process was first found down, or None if it is up."""
 
-    def is_free(self) -> bool:
+    def check_available(self) -> bool:
         """Return True if the process can take a request now. Connect to it if necessary."""
         if self._link is None:
             self.connect()
         if self._link is None or self.down_since is not None or self._link.is_blocked:
             return False
-        return not self._is_late and len(self._passed) < links.PASSED_MAX
+        return not self._is_overdue and len(self._forwarded) < links.IN_FLIGHT_MAX
 
     def connect(self) -> None:
         """Connect if needed, at a limited rate, and update `down_since`."""
         now = self._reactor.seconds()
-        if self._link is not None or now < self._next_attempt:
+        if self._link is not None or now < self._next_attempt_at:
             return
-        self._next_attempt = now + RECONNECT_S
+        self._next_attempt_at = now + RECONNECT_S
         sock = None
         try:
             sock = socket.socket(socket.AF_UNIX)
@@ -99,7 +99,7 @@ class Sibling:
             sock.connect(self._address)
             if links.is_own_user(sock):
                 self._link = links.WorkerConnection(
-                    sock, self._reactor, self._budget, self._receive, self._lost
+                    sock, self._reactor, self._budget, self._receive, self._connection_lost
                 )
                 self.down_since = None
                 return
@@ -119,7 +119,7 @@ class Sibling:
         assert isinstance(request.body, BufferedBody)
         channel = request.channel
         client = request.channel.getPeer()
-        number = self._numbers = self._numbers + 1
+        number = self._last_number = self._last_number + 1
         now = self._reactor.seconds()
         handle = None if request.method in SAFE_METHODS else channel.find_socket().fileno()
         if handle is not None and self._tickets is None:
@@ -131,22 +131,22 @@ class Sibling:
             request.body.data,
             (client.host, client.port),
             channel.isSecure(),
-            channel.stays_open(),
-            channel.silent_at,
+            channel.decide_keep_alive(),
+            channel.earliest_sent_at,
             handle is not None,
             channel.tls_version,
         )
         self._link.send(message, handle)
-        forwarded = self._passed[number] = Passed(request, number, now, *fallbacks)
+        forwarded = self._forwarded[number] = ForwardedRequest(request, number, now, *fallbacks)
         if handle is not None and self._tickets is not None:
             self._tickets.add()
             self._last_ticket += 1
             forwarded.ticket = self._last_ticket
-            forwarded.has_given_socket = True
+            forwarded.has_sent_socket = True
         request.running = Deferred(partial(self._withdraw, number))
-        if not self._is_watched:
-            self._is_watched = True
-            self._reactor.callLater(LATE_S, self._handle_overdue)
+        if not self._has_overdue_timer:
+            self._has_overdue_timer = True
+            self._reactor.callLater(OVERDUE_S, self._handle_overdue)
 
     def _open_tickets(self, link: links.WorkerConnection) -> None:
         tickets = TicketCounter()
@@ -157,7 +157,7 @@ class Sibling:
             raise
         self._tickets = tickets
 
-    def _revoke_writes(self) -> list[Passed]:
+    def _revoke_writes(self) -> list[ForwardedRequest]:
         """Revoke and return the writes that the receiver has not started."""
         tickets, self._tickets = self._tickets, None
         if tickets is None:
@@ -166,7 +166,7 @@ class Sibling:
         tickets.close()
         revoked_writes = [
             forwarded
-            for forwarded in self._passed.values()
+            for forwarded in self._forwarded.values()
             if forwarded.ticket > last_started_ticket
         ]
         for forwarded in revoked_writes:
@@ -176,58 +176,58 @@ class Sibling:
     def _withdraw(self, number: int, running: Deferred[Any] | None = None) -> None:
         if running is not None:
             running.callback(None)  # Avoids an unhandled CancelledError in the log.
-        if self._passed.pop(number, None) is not None and self._link is not None:
+        if self._forwarded.pop(number, None) is not None and self._link is not None:
             self._link.send(links.Withdraw(number))
 
     def _receive(self, messages: list[links.LinkMessage]) -> None:
-        self._is_late = False
+        self._is_overdue = False
         for message in messages:
-            forwarded = self._passed.get(message.number)
+            forwarded = self._forwarded.get(message.number)
             if forwarded is None:
                 continue
             if type(message) is links.AnswerPiece:
-                self._answer(forwarded, message)
+                self._relay_piece(forwarded, message)
                 continue
-            del self._passed[forwarded.number]
+            del self._forwarded[forwarded.number]
             forwarded.request.running = None
             if isinstance(message, links.PassBack):
                 self._mark_down()
-                forwarded.again(forwarded.request)
+                forwarded.reroute(forwarded.request)
             else:
                 forwarded.request.abort()
 
-    def _answer(self, forwarded: Passed, piece: links.AnswerPiece) -> None:
+    def _relay_piece(self, forwarded: ForwardedRequest, piece: links.AnswerPiece) -> None:
         request = forwarded.request
         channel = forwarded.request.channel
         request.startedWriting = 1
         if piece.key_id:
-            request.site.connections.assign(channel, piece.key_id)
+            request.site.connections.assign_key(channel, piece.key_id)
         if piece.data:
             channel.send(piece.data)
         if piece.is_last:
-            self._passed.pop(forwarded.number, None)
+            self._forwarded.pop(forwarded.number, None)
             request.running = None
             channel.is_reported = True
             request.finish()
         elif channel.blocked:
             # The wait is cancelled if the client disconnects.
             channel.when_writable().addCallbacks(
-                lambda _: self._ask_more(forwarded), lambda _: None
+                lambda _: self._request_next_piece(forwarded), lambda _: None
             )
         else:
-            self._ask_more(forwarded)
+            self._request_next_piece(forwarded)
 
-    def _ask_more(self, forwarded: Passed) -> None:
+    def _request_next_piece(self, forwarded: ForwardedRequest) -> None:
         link = self._link
         request = forwarded.request
-        if link is None or forwarded.number not in self._passed:
+        if link is None or forwarded.number not in self._forwarded:
             return
-        may_write = request.channel.takes_direct_writes()
-        if may_write and not (forwarded.has_given_socket or link.is_blocked):
+        may_write = request.channel.can_write_directly()
+        if may_write and not (forwarded.has_sent_socket or link.is_blocked):
             with suppress(OSError):  # This process has no descriptor left.
                 handle = request.channel.find_socket().fileno()
                 link.send(links.SendMore(forwarded.number, may_write, has_socket=True), handle)
-                forwarded.has_given_socket = True
+                forwarded.has_sent_socket = True
                 return
         link.send(links.SendMore(forwarded.number, may_write))
 
@@ -237,44 +237,46 @@ class Sibling:
         Those writes fail once gossip declares the receiver dead.
         """
         pending_requests = [
-            forwarded for forwarded in self._passed.values() if not forwarded.request.startedWriting
+            forwarded
+            for forwarded in self._forwarded.values()
+            if not forwarded.request.startedWriting
         ]
         overdue_requests = [
             forwarded
             for forwarded in pending_requests
-            if forwarded.at <= self._reactor.seconds() - LATE_S
+            if forwarded.sent_at <= self._reactor.seconds() - OVERDUE_S
         ]
-        self._is_late = self._is_late or bool(overdue_requests)
-        self._is_watched = bool(pending_requests)
+        self._is_overdue = self._is_overdue or bool(overdue_requests)
+        self._has_overdue_timer = bool(pending_requests)
         if pending_requests:
-            self._reactor.callLater(LATE_S, self._handle_overdue)
+            self._reactor.callLater(OVERDUE_S, self._handle_overdue)
         if any(forwarded.ticket for forwarded in overdue_requests):
             overdue_requests = list(dict.fromkeys((*overdue_requests, *self._revoke_writes())))
         for forwarded in overdue_requests:
             if not forwarded.ticket:
                 self._withdraw(forwarded.number)
                 forwarded.request.running = None
-                forwarded.serve_here(forwarded.request)
-            elif not self._is_there():
+                forwarded.serve_locally(forwarded.request)
+            elif not self._may_be_up():
                 self._withdraw(forwarded.number)
                 # If the receiver resumes, it sees the closed connection and drops the write.
                 forwarded.request.running = None
                 forwarded.request.channel.persistent = False
-                forwarded.request.answer_error(NotReady(UNRESPONSIVE))
+                forwarded.request.respond_with_error(NotReady(UNRESPONSIVE))
 
-    def _lost(self) -> None:
+    def _connection_lost(self) -> None:
         """Retry requests after a disconnect, but abort writes that may have been applied."""
         self._revoke_writes()
         self._link = None
-        self._is_late = False
-        self._next_attempt = self._reactor.seconds() + RECONNECT_S
+        self._is_overdue = False
+        self._next_attempt_at = self._reactor.seconds() + RECONNECT_S
         self._mark_down()
-        lost_requests, self._passed = self._passed, {}
+        lost_requests, self._forwarded = self._forwarded, {}
         for forwarded in lost_requests.values():
             request = forwarded.request
             request.running = None
             if not (forwarded.ticket or request.startedWriting):
-                forwarded.again(request)
+                forwarded.reroute(request)
             else:
                 request.abort()
 
@@ -291,17 +293,17 @@ class RequestSender:
         self._finder = finder
         self._token = token
         self._reactor = reactor
-        self._siblings: dict[str, Sibling] = {}
-        self.failing: Container[str] = ()
+        self._clients: dict[str, ForwardingClient] = {}
+        self.failing_processes: Container[str] = ()
         """The processes whose disks have faults. They get no requests."""
-        self.keeps_clients = True
+        self.allows_keep_alive = True
         """False to disable keep-alive, so that clients reconnect to another process."""
 
     def serve(self, request: Request) -> None:
         """Forward a request to its file's owner, wait for that owner, or serve it locally."""
         site = request.site
         view = self._finder.view
-        if not self.keeps_clients:
+        if not self.allows_keep_alive:
             request.channel.persistent = False
         is_s3 = site is self._s3
         route = self._finder.find(request.head, is_s3)
@@ -309,30 +311,32 @@ class RequestSender:
         if request.channel.guest or site.budget.is_full:
             pass  # The router rejects the request.
         elif route is None:
-            if self._finder.needs_all(request.head, is_s3):
+            if self._finder.needs_all_processes(request.head, is_s3):
                 required_processes = [
                     member.name for member in view.ring.members if member.name != view.name
                 ]
         elif route[0] != view.name:
             owner, owners = route
-            if owner not in self.failing and self._forward(request, self._sibling(owner)):
+            if owner not in self.failing_processes and self._forward(
+                request, self._get_client(owner)
+            ):
                 return
             if not any(view.is_healthy(name) for name in owners if name != owner):
                 required_processes = (owner,)
         if (
             required_processes
             and not site.closing
-            and any(self._may_restart(name, request) for name in required_processes)
+            and any(self._check_restarting(name, request) for name in required_processes)
         ):
             self._reactor.callLater(RECONNECT_S, self._serve_later, request)
         else:
             site.router.serve(request)
 
-    def _sibling(self, name: str) -> Sibling:
-        client = self._siblings.get(name)
+    def _get_client(self, name: str) -> ForwardingClient:
+        client = self._clients.get(name)
         if client is None:
             address = links.link_address(self._token, index_of(name))
-            client = self._siblings[name] = Sibling(
+            client = self._clients[name] = ForwardingClient(
                 address,
                 self._reactor,
                 self._sites[0].budget,
@@ -340,12 +344,12 @@ class RequestSender:
             )
         return client
 
-    def _forward(self, request: Request, client: Sibling) -> bool:
+    def _forward(self, request: Request, client: ForwardingClient) -> bool:
         """Forward a request to another process. Return False if that is not possible."""
         # Large bodies are streamed to the owners anyway, and CopyObject sends keep-alive bytes.
         if type(request.body) is not BufferedBody or b"x-amz-copy-source" in request.head.fields:
             return False
-        if not client.is_free():
+        if not client.check_available():
             return False
         try:
             site = request.site
@@ -354,9 +358,9 @@ class RequestSender:
             return False  # This process has no descriptor left.
         return True
 
-    def _may_restart(self, name: str, request: Request) -> bool:
+    def _check_restarting(self, name: str, request: Request) -> bool:
         """Return True if a process went down recently enough to wait for its restart."""
-        client = self._sibling(name)
+        client = self._get_client(name)
         client.connect()
         if client.down_since is None and self._finder.view.is_healthy(name):
             return False

@@ -14,9 +14,9 @@ from itertools import count
 
 import attrs
 
-from dynamo.kernel.hosts import belongs_to, by_host, host_of, hosts_of, is_first
+from dynamo.kernel.hosts import belongs_to, host_of, hosts_of, is_first, members_by_host
 from dynamo.kernel.quorum.counting import majority
-from dynamo.kernel.ring.layout.layout import Layout, count_hosts, without
+from dynamo.kernel.ring.layout.layout import Layout, count_hosts, without_members
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.text.phrases import format_count, format_names
 
@@ -50,7 +50,7 @@ class Outage:
         """Return the units that are down, except those that are leaving already."""
         members = {member.name: member for member in self.layout.next_members}
         units = []
-        for host, names in by_host(members).items():
+        for host, names in members_by_host(members).items():
             disks = [name for name in names if members[name].size]
             if self.down.issuperset(disks or names):
                 units.append(host)
@@ -90,7 +90,9 @@ class OutageFindings:
 
 
 @lru_cache(maxsize=1)
-def why_wait(outage: Outage, units: tuple[str, ...], findings: OutageFindings | None = None) -> str:
+def wait_reason(
+    outage: Outage, units: tuple[str, ...], findings: OutageFindings | None = None
+) -> str:
     """Return why `units` must not be evicted now, as sentences, or "".
 
     Without `findings`, only the reasons that need no other member are considered.
@@ -106,7 +108,7 @@ def compute_headroom(disk_size: int) -> int:
 
 def _check_outage(outage: Outage, units: Collection[str]) -> Iterator[str]:
     layout = outage.layout
-    survivors = without(layout.next_members, *units)
+    survivors = without_members(layout.next_members, *units)
     copies = max(outage.copy_counts)
     if not outage.has_majority:
         yield "Fewer than a majority of the nodes are up."
@@ -189,8 +191,8 @@ def _count_most_in_zone(members: Iterable[RingMember], copies: int) -> int:
 def _measure_evicted(layout: Layout, units: Collection[str]) -> Fraction:
     """Return the share of the hosts that would be evicted. A disk counts as part of its host."""
     members = {member.name: member for member in (*layout.evicted, *layout.next_members)}
-    survivors = {member.name for member in without(layout.next_members, *units)}
-    hosts = by_host(members)
+    survivors = {member.name for member in without_members(layout.next_members, *units)}
+    hosts = members_by_host(members)
     evicted_hosts = Fraction()
     for names in hosts.values():
         storage_members = [name for name in names if members[name].size] or names

@@ -10,7 +10,7 @@ import msgspec
 STEP_MAX_S = 15.0
 """The most that one observation adds, so that a paused or suspended machine counts little."""
 
-MEMORY_MS = 7 * 86400 * 1000
+HISTORY_MS = 7 * 86400 * 1000
 """How long after a unit's last eviction the earlier ones still lengthen its wait."""
 
 
@@ -30,7 +30,7 @@ class EvictionHistory(msgspec.Struct, frozen=True):
 
     def without_expired(self, now_ms: int) -> EvictionHistory:
         entries = self.units.items()
-        return EvictionHistory({u: entry for u, entry in entries if now_ms - entry[1] < MEMORY_MS})
+        return EvictionHistory({u: entry for u, entry in entries if now_ms - entry[1] < HISTORY_MS})
 
 
 @attrs.define
@@ -55,21 +55,21 @@ class Downtimes:
     after_s: float
     history: EvictionHistory = attrs.field(factory=EvictionHistory)
 
-    _down_s: dict[str, float] = attrs.field(factory=dict)
+    _downtimes_s: dict[str, float] = attrs.field(factory=dict)
     _observed_at: float = 0.0
 
     def observe(self, units: Iterable[str], now: float) -> None:
         """Record which units are down. The others start from zero when they fail again."""
         step_s = min(now - self._observed_at, STEP_MAX_S)
         self._observed_at = now
-        self._down_s = {unit: self._down_s.get(unit, -step_s) + step_s for unit in units}
+        self._downtimes_s = {unit: self._downtimes_s.get(unit, -step_s) + step_s for unit in units}
 
     def reset(self, unit: str) -> None:
-        self._down_s.pop(unit, None)
+        self._downtimes_s.pop(unit, None)
 
     def seconds_left(self, unit: str) -> float:
         """Return the time until a unit is due, which is negative if it is overdue."""
-        return self.after_s * 2.0 ** self.history.count(unit) - self._down_s.get(unit, 0.0)
+        return self.after_s * 2.0 ** self.history.count(unit) - self._downtimes_s.get(unit, 0.0)
 
     def list_due(self, overdue_s: float = 0.0) -> tuple[str, ...]:
-        return tuple(unit for unit in self._down_s if self.seconds_left(unit) <= -overdue_s)
+        return tuple(unit for unit in self._downtimes_s if self.seconds_left(unit) <= -overdue_s)

@@ -20,51 +20,54 @@ from dynamo.features.access.rules.acl import (
 )
 from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.access.rules.s3_actions import PERMISSIONS, Permission
-from dynamo.features.s3.access.users import Users, find_by_email, find_user, user_parts
+from dynamo.features.s3.access.users import Users, find_by_email, find_user, user_elements
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
-from dynamo.features.s3.xml import child_text, element, parse, xml_answer
-from dynamo.http.errors import Answer
+from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
+from dynamo.http.errors import HttpResponse
 
-CANNED = "x-amz-acl"
-GRANTS: dict[str, Permission] = {
+CANNED_ACL_HEADER = "x-amz-acl"
+GRANT_HEADERS: dict[str, Permission] = {
     f"x-amz-grant-{name.lower().replace('_', '-')}": name for name in PERMISSIONS
 }
 
-_URIS = {
+_GROUP_URIS = {
     EVERYBODY: "http://acs.amazonaws.com/groups/global/AllUsers",
     ALL_KEYS: "http://acs.amazonaws.com/groups/global/AuthenticatedUsers",
     LOG_DELIVERY: "http://acs.amazonaws.com/groups/s3/LogDelivery",
 }
-_GROUPS = {uri: group for group, uri in _URIS.items()}
-_SCHEMA = "http://www.w3.org/2001/XMLSchema-instance"
+_GROUPS_BY_URI = {uri: group for group, uri in _GROUP_URIS.items()}
+_XSI_NAMESPACE = "http://www.w3.org/2001/XMLSchema-instance"
 
 
-def acl_answer(acl: Acl, users: Users) -> Answer:
+def acl_response(acl: Acl, users: Users) -> HttpResponse:
     """Return an AccessControlPolicy response, listing groups before users."""
     grants = "".join(
         element(
-            "Grant", None, _grantee(grant.grantee, users), element("Permission", grant.permission)
+            "Grant",
+            None,
+            _grantee_element(grant.grantee, users),
+            element("Permission", grant.permission),
         )
         for grant in sorted(acl.grants, key=lambda grant: grant.grantee not in GROUPS)
     )
-    owner = element("Owner", None, user_parts(users, acl.owner))
-    return xml_answer(
+    owner = element("Owner", None, user_elements(users, acl.owner))
+    return xml_response(
         "AccessControlPolicy", (owner, f"<AccessControlList>{grants}</AccessControlList>")
     )
 
 
-def _grantee(name: str, users: Users) -> str:
+def _grantee_element(name: str, users: Users) -> str:
     if name in GROUPS:
         grantee_type = "Group"
-        content = element("URI", _URIS[name])
+        content = element("URI", _GROUP_URIS[name])
     else:
         grantee_type = "CanonicalUser"
-        content = user_parts(users, name)
-    return f'<Grantee xmlns:xsi="{_SCHEMA}" xsi:type="{grantee_type}">{content}</Grantee>'
+        content = user_elements(users, name)
+    return f'<Grantee xmlns:xsi="{_XSI_NAMESPACE}" xsi:type="{grantee_type}">{content}</Grantee>'
 
 
-def describe_acl(arguments: Arguments, acl: Acl) -> Arguments:
+def add_acl_arguments(arguments: Arguments, acl: Acl) -> Arguments:
     """Add the headers to which explicit grants amount, so that conditions on those apply too."""
     arguments = replace(arguments, grantees=acl.grantees - {acl.owner})
     if arguments.canned_acl is not None:
@@ -72,7 +75,7 @@ def describe_acl(arguments: Arguments, acl: Acl) -> Arguments:
     grantees: dict[Permission, list[str]] = {}
     for grant in acl.grants:
         if (name := grant.grantee) != acl.owner:
-            header_value = f"uri={_URIS[name]}" if name in GROUPS else f"id={name}"
+            header_value = f"uri={_GROUP_URIS[name]}" if name in GROUPS else f"id={name}"
             grantees.setdefault(grant.permission, []).append(header_value)
     grants = {
         permission: ", ".join(header_values) for permission, header_values in grantees.items()
@@ -84,10 +87,10 @@ def has_acl_headers(call: S3Call) -> bool:
     return call.has_headers((b"x-amz-acl", b"x-amz-grant-"))
 
 
-def acl_of_headers(call: S3Call, owner: str, bucket_owner: str, users: Users) -> Acl | None:
+def parse_acl_headers(call: S3Call, owner: str, bucket_owner: str, users: Users) -> Acl | None:
     """Parse `x-amz-acl` or `x-amz-grant-*`. Return None if neither is present."""
-    canned_name = call.header(CANNED)
-    grant_headers = [(call.header(name), permission) for name, permission in GRANTS.items()]
+    canned_name = call.header(CANNED_ACL_HEADER)
+    grant_headers = [(call.header(name), permission) for name, permission in GRANT_HEADERS.items()]
     grants = [
         (header_value, permission)
         for header_value, permission in grant_headers
@@ -102,17 +105,17 @@ def acl_of_headers(call: S3Call, owner: str, bucket_owner: str, users: Users) ->
         return acl
     if not grants:
         return None
-    return _checked(
+    return _build_acl(
         owner,
         [
-            Grant(_header_grantee(grantee, users), permission)
+            Grant(_parse_header_grantee(grantee, users), permission)
             for header_value, permission in grants
             for grantee in header_value.split(",")
         ],
     )
 
 
-def _header_grantee(text: str, users: Users) -> str:
+def _parse_header_grantee(text: str, users: Users) -> str:
     # A regular expression that allows whitespace everywhere could backtrack for hours.
     grantee_type, _, quoted_id = text.partition("=")
     grantee_type = grantee_type.strip().lower()
@@ -120,19 +123,19 @@ def _header_grantee(text: str, users: Users) -> str:
     if grantee_type not in ("id", "uri", "emailaddress") or '"' in identifier:
         raise invalid_argument('A grantee must be id="…", uri="…" or emailAddress="…".')
     if grantee_type == "uri":
-        return _group(identifier)
+        return _find_group(identifier)
     return (
         find_user(users, identifier) if grantee_type == "id" else find_by_email(users, identifier)
     )
 
 
-def acl_of_body(call: S3Call, body: bytes, owner: str, users: Users) -> Acl:
+def parse_acl_body(call: S3Call, body: bytes, owner: str, users: Users) -> Acl:
     """Parse an AccessControlPolicy document. Raise `S3Error` if it is invalid."""
-    root = parse(body, "AccessControlPolicy", call, error="MalformedACLError")
+    root = parse_xml(body, "AccessControlPolicy", call, error_code="MalformedACLError")
     grant_list = root.find("AccessControlList")
     owner_element = root.find("Owner")
     if grant_list is None or owner_element is None:
-        raise _malformed("The ACL needs an Owner and an AccessControlList.")
+        raise _malformed_acl("The ACL needs an Owner and an AccessControlList.")
     if find_user(users, child_text(owner_element, "ID") or "") != owner:
         raise S3Error(403, "AccessDenied", "An ACL cannot change the owner.")
     grants = []
@@ -140,34 +143,34 @@ def acl_of_body(call: S3Call, body: bytes, owner: str, users: Users) -> Acl:
         grantee = grant.find("Grantee")
         permission = child_text(grant, "Permission")
         if grantee is None or permission not in PERMISSIONS:
-            raise _malformed("Each Grant needs a Grantee and a valid Permission.")
-        grants.append(Grant(_xml_grantee(grantee, users), permission))
-    return _checked(owner, grants)
+            raise _malformed_acl("Each Grant needs a Grantee and a valid Permission.")
+        grants.append(Grant(_parse_xml_grantee(grantee, users), permission))
+    return _build_acl(owner, grants)
 
 
-def _xml_grantee(grantee: ElementTree.Element, users: Users) -> str:
+def _parse_xml_grantee(grantee: ElementTree.Element, users: Users) -> str:
     for tag, resolve_user in (("ID", find_user), ("EmailAddress", find_by_email)):
         identifier = child_text(grantee, tag)
         if identifier is not None:
             return resolve_user(users, identifier)
     uri = child_text(grantee, "URI")
     if uri is None:
-        raise _malformed("A Grantee needs an ID, a URI or an EmailAddress.")
-    return _group(uri)
+        raise _malformed_acl("A Grantee needs an ID, a URI or an EmailAddress.")
+    return _find_group(uri)
 
 
-def _group(uri: str) -> str:
-    if uri not in _GROUPS:
+def _find_group(uri: str) -> str:
+    if uri not in _GROUPS_BY_URI:
         raise invalid_argument(f"There is no group {uri!r}.")
-    return _GROUPS[uri]
+    return _GROUPS_BY_URI[uri]
 
 
-def _checked(owner: str, grants: Iterable[Grant]) -> Acl:
+def _build_acl(owner: str, grants: Iterable[Grant]) -> Acl:
     unique_grants = tuple(dict.fromkeys(grants))
     if len(unique_grants) > GRANTS_MAX:
-        raise _malformed(f"An ACL has at most {GRANTS_MAX} grants.")
+        raise _malformed_acl(f"An ACL has at most {GRANTS_MAX} grants.")
     return Acl(owner, unique_grants)
 
 
-def _malformed(detail: str) -> S3Error:
+def _malformed_acl(detail: str) -> S3Error:
     return S3Error(400, "MalformedACLError", detail)

@@ -11,16 +11,16 @@ from dynamo.features.access.rules.bucket_rules import (
     ACL,
     OWNERSHIP,
     BucketRules,
+    rules_from_properties,
     rules_of,
-    rules_with,
 )
 from dynamo.features.s3.access.acl_format import (
-    CANNED,
-    acl_answer,
-    acl_of_body,
-    acl_of_headers,
-    describe_acl,
+    CANNED_ACL_HEADER,
+    acl_response,
+    add_acl_arguments,
     has_acl_headers,
+    parse_acl_body,
+    parse_acl_headers,
 )
 from dynamo.features.s3.access.policies import check_ownership, reject_acl_grants
 from dynamo.features.s3.bucket_configuration import change_configuration
@@ -28,49 +28,49 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, version_headers
-from dynamo.features.s3.stored_objects import change_stored, find_allowed
+from dynamo.features.s3.stored_objects import find_authorized, update_metadata
 from dynamo.features.s3.uploads import read_document
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 
-_OWNERS_ONLY = "bucket-owner-full-control"
+_BUCKET_OWNER_ACL = "bucket-owner-full-control"
 """The only canned ACL accepted when ACLs are disabled."""
 
 operations = Operations()
 
 
 @operations.route("GET /bucket?acl", "GetBucketAcl")
-async def get_bucket_acl(store: S3Store, call: S3Call) -> Answer:
+async def get_bucket_acl(store: S3Store, call: S3Call) -> HttpResponse:
     call.access.require("GetBucketAcl", call.bucket)
     bucket = call.known_bucket
     rules = rules_of(bucket)
     acl = rules.acl if rules.has_acls else private_acl(bucket.properties.owner)
-    return acl_answer(acl, store.users)
+    return acl_response(acl, store.users)
 
 
 @operations.route("PUT /bucket?acl", "PutBucketAcl")
-async def put_bucket_acl(store: S3Store, call: S3Call) -> Answer:
+async def put_bucket_acl(store: S3Store, call: S3Call) -> HttpResponse:
     call.access.require("PutBucketAcl", call.bucket)
     owner = call.known_bucket.properties.owner
-    await change_bucket_acl(store, call, await _requested(store, call, owner, owner))
-    return Answer(200, [])
+    await change_bucket_acl(store, call, await _read_requested_acl(store, call, owner, owner))
+    return HttpResponse(200, [])
 
 
 async def change_bucket_acl(store: S3Store, call: S3Call, acl: Acl) -> None:
     """Set a bucket's ACL, subject to permissions, object ownership and the public access block."""
-    arguments = describe_acl(call.access.arguments, acl)
+    arguments = add_acl_arguments(call.access.arguments, acl)
     call.access.require("PutBucketAcl", call.bucket, arguments=arguments)
 
     def edit(properties: BucketProperties) -> dict[str, str]:
-        rules = rules_with(call.bucket, properties)
-        _require_acls(rules, call, acl)
-        _require_no_block(rules, acl)
+        rules = rules_from_properties(call.bucket, properties)
+        _require_acls_enabled(rules, call, acl)
+        _check_public_block(rules, acl)
         return {ACL: "" if acl.is_private else encode_acl(acl)}
 
     await change_configuration(store, call, edit)
 
 
-def documents_of_new_bucket(store: S3Store, call: S3Call, owner: str) -> dict[str, str]:
+def read_bucket_acl_headers(store: S3Store, call: S3Call, owner: str) -> dict[str, str]:
     """Return the ACL and ownership configuration from the headers of CreateBucket."""
     if call.access.ignores_acl_headers:
         return {}
@@ -78,32 +78,32 @@ def documents_of_new_bucket(store: S3Store, call: S3Call, owner: str) -> dict[st
     ownership = call.header("x-amz-object-ownership")
     if ownership is not None:
         documents[OWNERSHIP] = check_ownership(ownership, "InvalidArgument")
-    acl = acl_of_headers(call, owner, owner, store.users)
+    acl = parse_acl_headers(call, owner, owner, store.users)
     if acl is not None and not acl.is_private:
         reject_acl_grants(ownership == "BucketOwnerEnforced")
         call.access.require_create_bucket(call.bucket)  # The caller checks the other spelling.
-        call.access.set_arguments(describe_acl(call.access.arguments, acl))
+        call.access.set_arguments(add_acl_arguments(call.access.arguments, acl))
         documents[ACL] = encode_acl(acl)
     return documents
 
 
-async def _requested(store: S3Store, call: S3Call, owner: str, bucket_owner: str) -> Acl:
+async def _read_requested_acl(store: S3Store, call: S3Call, owner: str, bucket_owner: str) -> Acl:
     """Return the ACL that a request sets, from its headers or its body."""
     body = await read_document(store, call)
     if not has_acl_headers(call):
-        return acl_of_body(call, body, owner, store.users)
+        return parse_acl_body(call, body, owner, store.users)
     if body:
         raise S3Error(400, "UnexpectedContent", "Send the ACL in headers or in the body, not both.")
-    acl = acl_of_headers(call, owner, bucket_owner, store.users)
+    acl = parse_acl_headers(call, owner, bucket_owner, store.users)
     assert acl is not None
     return acl
 
 
-def _require_acls(rules: BucketRules, call: S3Call, acl: Acl) -> None:
+def _require_acls_enabled(rules: BucketRules, call: S3Call, acl: Acl) -> None:
     """If ACLs are disabled, reject any ACL other than full control for the bucket owner."""
-    canned_name = call.header(CANNED)
+    canned_name = call.header(CANNED_ACL_HEADER)
     if not rules.has_acls and not (
-        acl.is_private if canned_name is None else canned_name == _OWNERS_ONLY
+        acl.is_private if canned_name is None else canned_name == _BUCKET_OWNER_ACL
     ):
         raise S3Error(
             400,
@@ -112,41 +112,41 @@ def _require_acls(rules: BucketRules, call: S3Call, acl: Acl) -> None:
         )
 
 
-def _require_no_block(rules: BucketRules, acl: Acl) -> None:
+def _check_public_block(rules: BucketRules, acl: Acl) -> None:
     if acl.is_public and rules.block.block_public_acls:
         raise S3Error(403, "AccessDenied", "The bucket's public access block forbids public ACLs.")
 
 
 @operations.route("GET /bucket/key?acl", "GetObjectAcl", takes_version=True)
-async def get_object_acl(store: S3Store, call: S3Call) -> Answer:
-    read_result, version = await find_allowed(store, call)
+async def get_object_acl(store: S3Store, call: S3Call) -> HttpResponse:
+    read_result, version = await find_authorized(store, call)
     permissions = object_permissions(version)
     rules = rules_of(read_result.bucket)
     acl = None if permissions is None or not rules.has_acls else permissions.acl
-    response = acl_answer(acl or private_acl(read_result.bucket.properties.owner), store.users)
+    response = acl_response(acl or private_acl(read_result.bucket.properties.owner), store.users)
     response.headers.extend(version_headers(read_result.version_id))
     return response
 
 
 @operations.route("PUT /bucket/key?acl", "PutObjectAcl", takes_version=True)
-async def put_object_acl(store: S3Store, call: S3Call) -> Answer:
+async def put_object_acl(store: S3Store, call: S3Call) -> HttpResponse:
     """Replace an object's ACL without changing its owner."""
-    read_result, version = await find_allowed(store, call)
+    read_result, version = await find_authorized(store, call)
     rules = rules_of(read_result.bucket)
     bucket_owner = read_result.bucket.properties.owner
     permissions = object_permissions(version)
     owner = (
         bucket_owner if permissions is None or permissions.acl is None else permissions.acl.owner
     )
-    acl = await _requested(store, call, owner, bucket_owner)
+    acl = await _read_requested_acl(store, call, owner, bucket_owner)
     call.access.require(
-        "", call.bucket, call.key, permissions, describe_acl(call.access.arguments, acl)
+        "", call.bucket, call.key, permissions, add_acl_arguments(call.access.arguments, acl)
     )
-    _require_acls(rules, call, acl)
-    _require_no_block(rules, acl)
-    encoded_acl = _encoded(acl, bucket_owner) if rules.has_acls else ""
-    version_id = await change_stored(store, call, read_result, lambda _: {ACL: encoded_acl})
-    return Answer(200, version_headers(version_id))
+    _require_acls_enabled(rules, call, acl)
+    _check_public_block(rules, acl)
+    encoded_acl = _encode_object_acl(acl, bucket_owner) if rules.has_acls else ""
+    version_id = await update_metadata(store, call, read_result, lambda _: {ACL: encoded_acl})
+    return HttpResponse(200, version_headers(version_id))
 
 
 def acl_attribute(store: S3Store, call: S3Call, bucket: Bucket) -> dict[str, str]:
@@ -156,19 +156,22 @@ def acl_attribute(store: S3Store, call: S3Call, bucket: Bucket) -> dict[str, str
         return {}
     rules = rules_of(bucket)
     bucket_owner = bucket.properties.owner
-    if call.header(CANNED) == _OWNERS_ONLY and rules.ownership == "BucketOwnerPreferred":
+    if (
+        call.header(CANNED_ACL_HEADER) == _BUCKET_OWNER_ACL
+        and rules.ownership == "BucketOwnerPreferred"
+    ):
         owner = None
-    acl = acl_of_headers(call, owner or bucket_owner, bucket_owner, store.users)
+    acl = parse_acl_headers(call, owner or bucket_owner, bucket_owner, store.users)
     if acl is None:
         acl = private_acl(owner or bucket_owner)
-    _require_acls(rules, call, acl)
-    _require_no_block(rules, acl)
+    _require_acls_enabled(rules, call, acl)
+    _check_public_block(rules, acl)
     if any(grant.grantee not in (acl.owner, bucket_owner) for grant in acl.grants):
         require_on_upload(call, "PutObjectAcl")
-        call.access.set_arguments(describe_acl(call.access.arguments, acl))
+        call.access.set_arguments(add_acl_arguments(call.access.arguments, acl))
         call.access.require("write", call.bucket, call.key)
         require_on_upload(call, "PutObjectAcl")
-    encoded_acl = _encoded(acl, bucket_owner) if rules.has_acls else ""
+    encoded_acl = _encode_object_acl(acl, bucket_owner) if rules.has_acls else ""
     return {ACL: encoded_acl} if encoded_acl else {}
 
 
@@ -178,6 +181,6 @@ def require_on_upload(call: S3Call, action: str) -> None:
     access.require(action, call.bucket, call.key, access.describe_upload(call.bucket, call.key))
 
 
-def _encoded(acl: Acl, bucket_owner: str) -> str:
+def _encode_object_acl(acl: Acl, bucket_owner: str) -> str:
     """Encode an ACL for storage, as "" if only the bucket owner has access."""
     return "" if acl.is_private and acl.owner == bucket_owner else encode_acl(acl)

@@ -11,40 +11,40 @@ from contextlib import suppress
 
 from dynamo.features.access.request_values import decode_value, normalize_count, normalize_etags
 from dynamo.features.access.rules.operation import NO_ARGUMENTS, Arguments
-from dynamo.features.s3.access.acl_format import CANNED, GRANTS
+from dynamo.features.s3.access.acl_format import CANNED_ACL_HEADER, GRANT_HEADERS
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.xml import read_date
 from dynamo.features.tags.rules import OBJECT_TAGS_MAX, decode_tags
-from dynamo.rest.conditional_requests import OF_WRITES
+from dynamo.rest.conditional_requests import WRITE_PRECONDITIONS
 
-_ENCRYPTION = b"x-amz-server-side-encryption"
-_CUSTOMER = frozenset((_ENCRYPTION + b"-customer-algorithm",))
-_ACL = frozenset(name.encode() for name in (CANNED, *GRANTS))
+_SSE_HEADER = b"x-amz-server-side-encryption"
+_SSE_C_HEADERS = frozenset((_SSE_HEADER + b"-customer-algorithm",))
+_ACL_HEADERS = frozenset(name.encode() for name in (CANNED_ACL_HEADER, *GRANT_HEADERS))
 
-OF_NEW_OBJECTS = _ACL | {
-    *(_ENCRYPTION, *_CUSTOMER, _ENCRYPTION + b"-aws-kms-key-id"),
+NEW_OBJECT_HEADERS = _ACL_HEADERS | {
+    *(_SSE_HEADER, *_SSE_C_HEADERS, _SSE_HEADER + b"-aws-kms-key-id"),
     *(b"x-amz-object-lock-" + name for name in (b"mode", b"retain-until-date", b"legal-hold")),
     *(b"x-amz-storage-class", b"x-amz-tagging", b"x-amz-website-redirect-location"),
 }
 """The headers that set the attributes of a new object."""
 
-_HEADERS: dict[str, frozenset[bytes]] = {
-    **dict.fromkeys(("PutObject", "PostObject"), OF_NEW_OBJECTS | OF_WRITES),
-    "CopyObject": OF_NEW_OBJECTS | OF_WRITES | {b"x-amz-metadata-directive"},
-    "CreateMultipartUpload": OF_NEW_OBJECTS,
-    **dict.fromkeys(("UploadPart", "UploadPartCopy"), _CUSTOMER),
-    "CompleteMultipartUpload": _CUSTOMER | OF_WRITES,
-    **dict.fromkeys(("GetObject", "HeadObject", "GetObjectAttributes"), _CUSTOMER),
+_HEADERS_BY_OPERATION: dict[str, frozenset[bytes]] = {
+    **dict.fromkeys(("PutObject", "PostObject"), NEW_OBJECT_HEADERS | WRITE_PRECONDITIONS),
+    "CopyObject": NEW_OBJECT_HEADERS | WRITE_PRECONDITIONS | {b"x-amz-metadata-directive"},
+    "CreateMultipartUpload": NEW_OBJECT_HEADERS,
+    **dict.fromkeys(("UploadPart", "UploadPartCopy"), _SSE_C_HEADERS),
+    "CompleteMultipartUpload": _SSE_C_HEADERS | WRITE_PRECONDITIONS,
+    **dict.fromkeys(("GetObject", "HeadObject", "GetObjectAttributes"), _SSE_C_HEADERS),
     "DeleteObject": frozenset((b"if-match",)),
-    **dict.fromkeys(("PutObjectAcl", "PutBucketAcl"), _ACL),
-    "CreateBucket": _ACL | {b"x-amz-object-ownership"},
+    **dict.fromkeys(("PutObjectAcl", "PutBucketAcl"), _ACL_HEADERS),
+    "CreateBucket": _ACL_HEADERS | {b"x-amz-object-ownership"},
 }
-_PAGE_SIZES = {
+_PAGE_SIZE_PARAMETERS = {
     **dict.fromkeys(("ListObjects", "ListObjectsV2", "ListObjectVersions"), "max-keys"),
     "ListMultipartUploads": "max-uploads",
 }
-_NONE: frozenset[bytes] = frozenset()
+_NO_HEADERS: frozenset[bytes] = frozenset()
 
 
 def read_arguments(
@@ -52,13 +52,13 @@ def read_arguments(
 ) -> Arguments:
     """Parse a call's arguments. `inherited_headers` are those of CreateMultipartUpload."""
     operation = call.request.operation
-    if operation in _PAGE_SIZES:
+    if operation in _PAGE_SIZE_PARAMETERS:
         return Arguments(
             prefix=call.query.get("prefix"),
             delimiter=call.query.get("delimiter"),
-            max_keys=normalize_count(call.query.get(_PAGE_SIZES[operation])),
+            max_keys=normalize_count(call.query.get(_PAGE_SIZE_PARAMETERS[operation])),
         )
-    names = _HEADERS.get(operation, _NONE).intersection(call.fields)
+    names = _HEADERS_BY_OPERATION.get(operation, _NO_HEADERS).intersection(call.fields)
     if not (names or inherited_headers or "versionId" in call.query):
         return NO_ARGUMENTS
     fields = {name: call.fields[name] for name in names} | dict(inherited_headers or {})
@@ -72,16 +72,18 @@ def read_arguments(
         if_none_match=normalize_etags(fields.get(b"if-none-match")),
         metadata_directive=(get_header(b"x-amz-metadata-directive") or "").upper() or None,
         tags=_read_tags(get_header(b"x-amz-tagging") or ""),
-        canned_acl=get_header(CANNED.encode()),
+        canned_acl=get_header(CANNED_ACL_HEADER.encode()),
         grants={
-            GRANTS[name]: grantees for name in GRANTS if (grantees := get_header(name.encode()))
+            GRANT_HEADERS[name]: grantees
+            for name in GRANT_HEADERS
+            if (grantees := get_header(name.encode()))
         },
         object_ownership=get_header(b"x-amz-object-ownership"),
         storage_class=get_header(b"x-amz-storage-class"),
         redirect_location=get_header(b"x-amz-website-redirect-location"),
-        encryption=get_header(_ENCRYPTION),
-        kms_key_id=get_header(_ENCRYPTION + b"-aws-kms-key-id"),
-        customer_algorithm=get_header(_ENCRYPTION + b"-customer-algorithm"),
+        encryption=get_header(_SSE_HEADER),
+        kms_key_id=get_header(_SSE_HEADER + b"-aws-kms-key-id"),
+        customer_algorithm=get_header(_SSE_HEADER + b"-customer-algorithm"),
         lock_mode=get_header(b"x-amz-object-lock-mode"),
         retain_until_ms=_read_date(get_header(b"x-amz-object-lock-retain-until-date")),
         legal_hold=get_header(b"x-amz-object-lock-legal-hold"),

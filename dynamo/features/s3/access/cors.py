@@ -20,39 +20,39 @@ from dynamo.features.s3.errors import S3Error, malformed_xml
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
-from dynamo.features.s3.xml import child_text, element, parse, xml_answer
+from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.http.browser_guard import is_from_other_site
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request_head import FIELDS_MAX
 
 operations = Operations()
 
 
-async def preflight(store: S3Store, call: S3Call) -> Answer:
+async def handle_preflight(store: S3Store, call: S3Call) -> HttpResponse:
     """Handle a CORS preflight (OPTIONS) request."""
     origin = call.header("origin")
     method = call.header("access-control-request-method")
     if origin is None:
-        raise _incomplete("The Origin header is missing.")
+        raise _incomplete_preflight("The Origin header is missing.")
     if method is None:
-        raise _incomplete("The Access-Control-Request-Method header is missing.")
+        raise _incomplete_preflight("The Access-Control-Request-Method header is missing.")
     requested_headers = call.header("access-control-request-headers") or ""
     headers = [name.strip() for name in requested_headers.split(",") if name.strip()]
     if len(headers) > FIELDS_MAX:
         # Matching thousands of header names against the rules would take seconds.
-        raise _forbidden(f"A request has at most {FIELDS_MAX} headers.")
-    rules = await _rules(store, call)
+        raise _cors_forbidden(f"A request has at most {FIELDS_MAX} headers.")
+    rules = await _find_rules(store, call)
     if not rules:
-        raise _forbidden("CORS is not enabled for this bucket.")
+        raise _cors_forbidden("CORS is not enabled for this bucket.")
     rule = find_rule(rules, origin, method, headers)
     if rule is None:
-        raise _forbidden("No CORS rule of this bucket allows this origin, method and headers.")
-    response_headers = _encoded(rule, origin)
+        raise _cors_forbidden("No CORS rule of this bucket allows this origin, method and headers.")
+    response_headers = _cors_headers(rule, origin)
     if headers:
         response_headers.append(
             (b"Access-Control-Allow-Headers", ", ".join(headers).lower().encode())
         )
-    return Answer(200, response_headers)
+    return HttpResponse(200, response_headers)
 
 
 async def apply_cors(store: S3Store, call: S3Call, *, is_open: bool) -> None:
@@ -65,14 +65,14 @@ async def apply_cors(store: S3Store, call: S3Call, *, is_open: bool) -> None:
     is_allowed = False
     origin = call.header("origin")
     if origin is not None and call.bucket:
-        rules = await _rules(store, call)
+        rules = await _find_rules(store, call)
         rule = find_rule(rules, origin, call.method)
         is_allowed = rule is not None
         if method := call.header("access-control-request-method"):
             # AWS honours this header outside preflights too. Scripts cannot set it.
             rule = find_rule(rules, origin, method)
         if rule is not None:
-            request.more_headers += tuple(_encoded(rule, origin))
+            request.extra_headers += tuple(_cors_headers(rule, origin))
     is_change = call.method not in ("GET", "HEAD")
     if is_open and not is_allowed and is_change and is_from_other_site(request.head.fields):
         raise S3Error(403, "AccessDenied", "No CORS rule allows this cross-origin request.")
@@ -82,32 +82,32 @@ async def apply_cors(store: S3Store, call: S3Call, *, is_open: bool) -> None:
 
 
 @operations.route("GET /bucket?cors", "GetBucketCORS")
-async def get(store: S3Store, call: S3Call) -> Answer:
+async def get_cors(store: S3Store, call: S3Call) -> HttpResponse:
     rules = decode_rules(read_configuration(call, CORS))
     if not rules:
         raise S3Error(404, "NoSuchCORSConfiguration", "The bucket has no CORS rules.")
-    return xml_answer("CORSConfiguration", (_rule_xml(rule) for rule in rules))
+    return xml_response("CORSConfiguration", (_rule_xml(rule) for rule in rules))
 
 
 @operations.route("PUT /bucket?cors", "PutBucketCORS")
-async def put(store: S3Store, call: S3Call) -> Answer:
-    root = parse(await read_document(store, call), "CORSConfiguration", call)
+async def put_cors(store: S3Store, call: S3Call) -> HttpResponse:
+    root = parse_xml(await read_document(store, call), "CORSConfiguration", call)
     rules = [_read_rule(child) for child in root]
     try:
         check_rules(rules)
     except InvalidCors as error:
         raise S3Error(400, error.s3_code, str(error)) from None
     await change_configuration(store, call, {CORS: encode_rules(rules)})
-    return Answer(200, [])
+    return HttpResponse(200, [])
 
 
 @operations.route("DELETE /bucket?cors", "PutBucketCORS")
-async def delete(store: S3Store, call: S3Call) -> Answer:
+async def delete_cors(store: S3Store, call: S3Call) -> HttpResponse:
     await change_configuration(store, call, {CORS: ""})
-    return Answer(204, [])
+    return HttpResponse(204, [])
 
 
-async def _rules(store: S3Store, call: S3Call) -> tuple[CorsRule, ...]:
+async def _find_rules(store: S3Store, call: S3Call) -> tuple[CorsRule, ...]:
     if not call.bucket:
         return ()
     try:
@@ -147,13 +147,13 @@ def _rule_xml(rule: CorsRule) -> str:
     return element("CORSRule", None, *elements)
 
 
-def _encoded(rule: CorsRule, origin: str) -> Headers:
+def _cors_headers(rule: CorsRule, origin: str) -> Headers:
     return [(name.encode(), value.encode()) for name, value in rule.response_headers(origin)]
 
 
-def _incomplete(detail: str) -> S3Error:
+def _incomplete_preflight(detail: str) -> S3Error:
     return S3Error(400, "BadRequest", f"Insufficient information. {detail}")
 
 
-def _forbidden(detail: str) -> S3Error:
+def _cors_forbidden(detail: str) -> S3Error:
     return S3Error(403, "AccessForbidden", f"CORSResponse: {detail}")

@@ -13,8 +13,8 @@ from dynamo.features.access.rules.bucket_rules import (
     OWNERSHIP,
     POLICY,
     PublicAccessBlock,
+    rules_from_properties,
     rules_of,
-    rules_with,
 )
 from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
@@ -23,14 +23,14 @@ from dynamo.features.s3.errors import S3Error, malformed_xml
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_document
-from dynamo.features.s3.xml import child_text, element, parse, xml_answer
-from dynamo.http.errors import Answer
+from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
+from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.wire.protocol import RELEASE_0_6, RELEASE_0_7
 from dynamo.text.decoding import BadText, decode_text
 from dynamo.text.keys import is_session_arn
 
-_OPTIONS = {
+_BLOCK_FIELDS = {
     "BlockPublicAcls": "block_public_acls",
     "IgnorePublicAcls": "ignore_public_acls",
     "BlockPublicPolicy": "block_public_policy",
@@ -42,16 +42,16 @@ operations = Operations()
 
 
 @operations.route("GET /bucket?policy", "GetBucketPolicy")
-async def get_policy(store: S3Store, call: S3Call) -> Answer:
+async def get_policy(store: S3Store, call: S3Call) -> HttpResponse:
     """Return the policy of a bucket as it was sent."""
     policy_json = read_configuration(call, POLICY)
     if not policy_json:
         raise S3Error(404, "NoSuchBucketPolicy", "The bucket has no policy.")
-    return Answer(200, [(b"Content-Type", b"application/json")], policy_json.encode())
+    return HttpResponse(200, [(b"Content-Type", b"application/json")], policy_json.encode())
 
 
 @operations.route("PUT /bucket?policy", "PutBucketPolicy")
-async def put_policy(store: S3Store, call: S3Call) -> Answer:
+async def put_policy(store: S3Store, call: S3Call) -> HttpResponse:
     """Replace a bucket's policy. Unsupported elements are rejected."""
     call.access.require("PutBucketPolicy", call.bucket)
     try:
@@ -91,79 +91,82 @@ async def put_policy(store: S3Store, call: S3Call) -> Answer:
         store.coordinator.buckets.require_version(RELEASE_0_7, "This policy needs release 0.7")
 
     def edit(properties: BucketProperties) -> dict[str, str]:
-        if policy.is_public and rules_with(call.bucket, properties).block.block_public_policy:
+        if (
+            policy.is_public
+            and rules_from_properties(call.bucket, properties).block.block_public_policy
+        ):
             raise S3Error(
                 403, "AccessDenied", "The bucket's public access block forbids public policies."
             )
         return {POLICY: policy_json}
 
     await change_configuration(store, call, edit)
-    return Answer(204, [])
+    return HttpResponse(204, [])
 
 
 @operations.route("DELETE /bucket?policy", "DeleteBucketPolicy")
-async def delete_policy(store: S3Store, call: S3Call) -> Answer:
+async def delete_policy(store: S3Store, call: S3Call) -> HttpResponse:
     await change_configuration(store, call, {POLICY: ""})
-    return Answer(204, [])
+    return HttpResponse(204, [])
 
 
 @operations.route("GET /bucket?policyStatus", "GetBucketPolicyStatus")
-async def get_policy_status(store: S3Store, call: S3Call) -> Answer:
+async def get_policy_status(store: S3Store, call: S3Call) -> HttpResponse:
     """Report whether a bucket is public through its policy, ACL or `public` property."""
     call.access.require("GetBucketPolicyStatus", call.bucket)
     bucket = call.known_bucket
     is_public = bucket.properties.public is not None or rules_of(bucket).is_public
-    return xml_answer("PolicyStatus", (element("IsPublic", is_public),))
+    return xml_response("PolicyStatus", (element("IsPublic", is_public),))
 
 
 @operations.route("GET /bucket?publicAccessBlock", "GetBucketPublicAccessBlock")
-async def get_block(store: S3Store, call: S3Call) -> Answer:
+async def get_public_access_block(store: S3Store, call: S3Call) -> HttpResponse:
     block_json = read_configuration(call, BLOCK)
     if not block_json:
         raise S3Error(
             404, "NoSuchPublicAccessBlockConfiguration", "The bucket has no public access block."
         )
     block = msgspec.json.decode(block_json, type=PublicAccessBlock)
-    elements = [element(name, getattr(block, field)) for name, field in _OPTIONS.items()]
-    return xml_answer("PublicAccessBlockConfiguration", elements)
+    elements = [element(name, getattr(block, field)) for name, field in _BLOCK_FIELDS.items()]
+    return xml_response("PublicAccessBlockConfiguration", elements)
 
 
 @operations.route("PUT /bucket?publicAccessBlock", "PutBucketPublicAccessBlock")
-async def put_block(store: S3Store, call: S3Call) -> Answer:
+async def put_public_access_block(store: S3Store, call: S3Call) -> HttpResponse:
     body = await read_document(store, call)
-    root = parse(body, "PublicAccessBlockConfiguration", call)
+    root = parse_xml(body, "PublicAccessBlockConfiguration", call)
     options = {}
     for child in root:
         value = (child.text or "").strip().lower()
-        if child.tag not in _OPTIONS or value not in ("true", "false"):
+        if child.tag not in _BLOCK_FIELDS or value not in ("true", "false"):
             raise malformed_xml(f"The element {child.tag} is not valid.")
-        options[_OPTIONS[child.tag]] = value == "true"
+        options[_BLOCK_FIELDS[child.tag]] = value == "true"
     block_json = msgspec.json.encode(PublicAccessBlock(**options)).decode()
     await change_configuration(store, call, {BLOCK: block_json})
-    return Answer(200, [])
+    return HttpResponse(200, [])
 
 
 @operations.route("DELETE /bucket?publicAccessBlock", "PutBucketPublicAccessBlock")
-async def delete_block(store: S3Store, call: S3Call) -> Answer:
+async def delete_public_access_block(store: S3Store, call: S3Call) -> HttpResponse:
     await change_configuration(store, call, {BLOCK: ""})
-    return Answer(204, [])
+    return HttpResponse(204, [])
 
 
 @operations.route("GET /bucket?ownershipControls", "GetBucketOwnershipControls")
-async def get_ownership(store: S3Store, call: S3Call) -> Answer:
+async def get_ownership(store: S3Store, call: S3Call) -> HttpResponse:
     ownership = read_configuration(call, OWNERSHIP)
     if not ownership:
         raise S3Error(
             404, "OwnershipControlsNotFoundError", "The bucket has no ownership controls."
         )
     rule = element("Rule", None, element("ObjectOwnership", ownership))
-    return xml_answer("OwnershipControls", (rule,))
+    return xml_response("OwnershipControls", (rule,))
 
 
 @operations.route("PUT /bucket?ownershipControls", "PutBucketOwnershipControls")
-async def put_ownership(store: S3Store, call: S3Call) -> Answer:
+async def put_ownership(store: S3Store, call: S3Call) -> HttpResponse:
     """Set Object Ownership, which also enables or disables ACLs."""
-    root = parse(await read_document(store, call), "OwnershipControls", call)
+    root = parse_xml(await read_document(store, call), "OwnershipControls", call)
     rules = root.findall("Rule")
     if len(rules) != 1:
         raise malformed_xml("Send one Rule.")
@@ -172,18 +175,18 @@ async def put_ownership(store: S3Store, call: S3Call) -> Answer:
 
     def edit(properties: BucketProperties) -> dict[str, str]:
         if ownership == "BucketOwnerEnforced":
-            reject_acl_grants(not rules_with(call.bucket, properties).acl.is_private)
+            reject_acl_grants(not rules_from_properties(call.bucket, properties).acl.is_private)
         return {OWNERSHIP: ownership}
 
     await change_configuration(store, call, edit)
-    return Answer(200, [])
+    return HttpResponse(200, [])
 
 
 @operations.route("DELETE /bucket?ownershipControls", "PutBucketOwnershipControls")
-async def delete_ownership(store: S3Store, call: S3Call) -> Answer:
+async def delete_ownership(store: S3Store, call: S3Call) -> HttpResponse:
     """Delete the ownership controls. Objects then belong to the users who upload them."""
     await change_configuration(store, call, {OWNERSHIP: ""})
-    return Answer(204, [])
+    return HttpResponse(204, [])
 
 
 def check_ownership(ownership: str, error_code: str = "MalformedXML") -> str:

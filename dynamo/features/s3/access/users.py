@@ -17,26 +17,28 @@ from dynamo.kernel.model.formats.authors import Author
 
 Users = Mapping[str, StoredKey]
 
-NOBODY = "dynamo"
+ANONYMOUS_OWNER = "dynamo"
 """The owner ID and name reported for buckets created without an access key."""
 
 
-def user_parts(users: Users, key_id: str) -> str:
+def user_elements(users: Users, key_id: str) -> str:
     """Return a user's ID and DisplayName elements."""
     user = users.get(key_id)
-    name = user.name if user is not None and user.name else key_id or NOBODY
-    return element("ID", key_id or NOBODY) + element("DisplayName", name)
+    name = user.name if user is not None and user.name else key_id or ANONYMOUS_OWNER
+    return element("ID", key_id or ANONYMOUS_OWNER) + element("DisplayName", name)
 
 
 def author_element(author: Author) -> str:
     """Return the Owner element of a delete marker, which identifies its author."""
     name = author.name or author.key or author.kind
-    return element("Owner", None, element("ID", author.key or NOBODY), element("DisplayName", name))
+    return element(
+        "Owner", None, element("ID", author.key or ANONYMOUS_OWNER), element("DisplayName", name)
+    )
 
 
 def find_user(users: Users, user_id: str) -> str:
     """Return the access key of a canonical user id. Raise `S3Error` if there is none."""
-    if user_id == NOBODY and NOBODY not in users:
+    if user_id == ANONYMOUS_OWNER and ANONYMOUS_OWNER not in users:
         return ""
     if user_id not in users:
         raise invalid_argument(f"There is no user with the id {user_id!r}.")
@@ -59,13 +61,13 @@ def find_by_email(users: Users, email: str) -> str:
     return key_ids[0]
 
 
-OwnerOf = Callable[[Documents], str]
+OwnerRenderer = Callable[[Documents], str]
 """Builds an object's Owner element from its mutable metadata."""
 
 
-def owners_in(store: S3Store, bucket: Bucket, tag: str = "Owner") -> OwnerOf:
+def make_owner_renderer(store: S3Store, bucket: Bucket, tag: str = "Owner") -> OwnerRenderer:
     """Return a function that renders each object's owner as the XML element `tag`."""
-    default_owner = element(tag, None, user_parts(store.users, bucket.properties.owner))
+    default_owner = element(tag, None, user_elements(store.users, bucket.properties.owner))
     if not rules_of(bucket).has_acls:
         return lambda _: default_owner
 
@@ -73,7 +75,7 @@ def owners_in(store: S3Store, bucket: Bucket, tag: str = "Owner") -> OwnerOf:
         acl = text_of(notes, ACL) if notes else ""
         if not acl:
             return default_owner
-        return element(tag, None, user_parts(store.users, decode_acl(acl).owner))
+        return element(tag, None, user_elements(store.users, decode_acl(acl).owner))
 
     return render_owner
 
@@ -81,5 +83,5 @@ def owners_in(store: S3Store, bucket: Bucket, tag: str = "Owner") -> OwnerOf:
 def require_owner(call: S3Call, bucket: Bucket, header: str) -> None:
     """Raise `S3Error` if an expected-bucket-owner header does not match the bucket's owner."""
     expected = call.header(header)
-    if expected is not None and expected != (bucket.properties.owner or NOBODY):
+    if expected is not None and expected != (bucket.properties.owner or ANONYMOUS_OWNER):
         raise S3Error(403, "AccessDenied", "The bucket does not belong to the expected owner.")

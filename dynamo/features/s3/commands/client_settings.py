@@ -14,7 +14,7 @@ SECRET = "YOUR-SECRET"
 """Placeholders for the access key."""
 
 
-def settings_for(
+def render_settings(
     client: str, url: str, key_id: str = KEY_ID, secret: str = SECRET, token: str = ""
 ) -> str:
     """Return the text that configures a client for the S3 API at `url`."""
@@ -194,7 +194,7 @@ files = S3FileSystem(
 )
 """,
 }
-"""Templates by client name. `settings_for` defines their variables."""
+"""Templates by client name. `render_settings` defines their variables."""
 
 _TOKENS = {
     "aws": "\naws_session_token = $token",

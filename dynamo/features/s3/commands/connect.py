@@ -11,9 +11,9 @@ from urllib.parse import urlsplit
 
 import click
 
-from dynamo.client.failure import NOT_ALLOWED, WRONG_USE, Failure
+from dynamo.client.failure import EXIT_DENIED, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
-from dynamo.client.node_list import node_url, short
+from dynamo.client.node_list import display_url, node_url
 from dynamo.client.session import Session, with_cluster
 from dynamo.features.s3.commands.balancers import haproxy, nginx
 from dynamo.features.s3.commands.balancers.discovery import (
@@ -28,13 +28,13 @@ from dynamo.features.s3.commands.client_settings import (
     KEY_ID,
     S3_CLIENTS,
     SECRET,
-    settings_for,
+    render_settings,
 )
 from dynamo.text.keys import SESSION_ID
 
-BALANCERS = {"nginx": nginx.render, "haproxy": haproxy.render}
+BALANCERS = {"nginx": nginx.render_config, "haproxy": haproxy.render_config}
 
-TRUST = """\
+TRUST_ADVICE = """\
 If the client does not trust the nodes' certificates, start it with this variable. Use the full
 path of the file that you gave to `dynamo login --ca`. Exporting it can break other programs.
     {variable}=/PATH/ca.pem"""
@@ -61,23 +61,23 @@ def command(session: Session, client: str, s3: str | None, resolver: str) -> Non
     admin token.
     """
     if resolver and client != "nginx":
-        raise Failure(f"--resolver is for nginx. Leave it out for {client}.", WRONG_USE)
+        raise Failure(f"--resolver is for nginx. Leave it out for {client}.", EXIT_USAGE)
     if not re.fullmatch(r"[\w.:\[\]-]*", resolver):
-        raise Failure("--resolver takes the address of a DNS server, as HOST[:PORT].", WRONG_USE)
+        raise Failure("--resolver takes the address of a DNS server, as HOST[:PORT].", EXIT_USAGE)
     if client not in BALANCERS:
         _print_client(session, client, s3)
     elif s3 is None:
         _print_balancer(session, client, resolver)
     else:
-        raise Failure(f"--s3 is for S3 clients. Leave it out for {client}.", WRONG_USE)
+        raise Failure(f"--s3 is for S3 clients. Leave it out for {client}.", EXIT_USAGE)
 
 
 def _print_balancer(session: Session, program: str, resolver: str) -> None:
-    response = session.client().cluster()
+    response = session.client().fetch_cluster()
     if session.as_json:
-        session.print_answer(response)
+        session.print_response(response)
         return
-    is_https = session.nodes.current.startswith("https:")
+    is_https = session.nodes.current_url.startswith("https:")
     upstreams = find_upstreams(response.json()["members"], is_https=is_https)
     if program == "nginx" and upstreams.host_names:
         upstreams = upstreams._replace(resolver=resolver) if resolver else _pin_names(upstreams)
@@ -125,7 +125,7 @@ def _print_client(session: Session, client: str, s3: str | None) -> None:
     else:
         response, address = _find_s3(session.client())
         if session.as_json:
-            session.print_answer(response)
+            session.print_response(response)
             return
         url = _choose_s3_url(session, address)
     key_id, _, secret = session.login.key.partition(".")
@@ -134,12 +134,12 @@ def _print_client(session: Session, client: str, s3: str | None) -> None:
     if SESSION_ID.fullmatch(key_id) and "." in secret:
         secret, _, token = secret.partition(".")
         click.echo("These credentials are temporary, and include a session token.", err=True)
-    settings = settings_for(client, url, key_id or KEY_ID, secret or SECRET, token)
+    settings = render_settings(client, url, key_id or KEY_ID, secret or SECRET, token)
     click.echo(settings, nl=False)
     if "BUCKET" in settings:
         click.echo("Replace BUCKET with the name of your bucket.", err=True)
     if session.login.ca and url.startswith("https:"):
-        click.echo(TRUST.format(variable=CA_VARIABLES[client]), err=True)
+        click.echo(TRUST_ADVICE.format(variable=CA_VARIABLES[client]), err=True)
     if not secret:
         click.echo(
             f"Replace {KEY_ID} and {SECRET} with your access key. If the cluster does not require "
@@ -153,7 +153,7 @@ def _choose_s3_url(session: Session, address: str) -> str:
 
     If the certificate covers only the host name that the user gave, use that name.
     """
-    node_url_parts = urlsplit(session.nodes.current)
+    node_url_parts = urlsplit(session.nodes.current_url)
     advertised_url = f"{node_url_parts.scheme}://{address}"
     if node_url_parts.scheme == "http":
         return advertised_url
@@ -186,22 +186,24 @@ def _has_valid_certificate(session: Session, url: str) -> bool:
 def _find_s3(client: NodeClient) -> tuple[NodeAnswer, str]:
     """Discover an S3 endpoint. Return the node's response and the address."""
     try:
-        response = client.cluster()
-        return response, _s3_address(response.json())
+        response = client.fetch_cluster()
+        return response, _choose_s3_address(response.json())
     except Failure as failure:
-        if failure.exit_code != NOT_ALLOWED:
+        if failure.exit_code != EXIT_DENIED:
             raise
         # Without the admin token, `/v1/access` still reports this node's endpoint.
-        response = client.ask("GET", "/v1/access")
+        response = client.request("GET", "/v1/access")
         access_info = response.json()
         if access_info["client"] == "nobody":
             raise
     if not access_info["s3"]:
-        raise Failure(f"{short(client.nodes.current)} does not serve S3. Name another with --node.")
+        raise Failure(
+            f"{display_url(client.nodes.current_url)} does not serve S3. Name another with --node."
+        )
     return response, str(access_info["s3"])
 
 
-def _s3_address(cluster: Mapping[str, Any]) -> str:
+def _choose_s3_address(cluster: Mapping[str, Any]) -> str:
     """Return the S3 endpoint of the queried node, or else of another live member."""
     s3_members = [
         member

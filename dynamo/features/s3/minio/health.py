@@ -13,12 +13,12 @@ from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.redundancy.availability import BucketSettings
-from dynamo.kernel.redundancy.rules.availability import Prospect, RingOutage
+from dynamo.kernel.redundancy.rules.availability import RequestOutlook, RingOutage
 from dynamo.kernel.redundancy.rules.survey import Survey
 from dynamo.kernel.redundancy.service import Redundancy
 from dynamo.runtime.locks import Lock
 
-REUSE_S = 1.0
+CACHE_TTL_S = 1.0
 """Cache lifetime of a result. Health checks are anonymous, and each survey queries every member."""
 
 
@@ -50,14 +50,14 @@ class ClusterHealth:
         view = self.redundancy.view
         requested_at = clock.seconds()
         async with self._lock:
-            ttl_s = REUSE_S if self._revision == view.revision else 0
+            ttl_s = CACHE_TTL_S if self._revision == view.revision else 0
             if requested_at >= self._checked_at + ttl_s:
-                self._verdict = self._judge(await self.redundancy.survey())
+                self._verdict = self._assess_survey(await self.redundancy.survey())
                 self._checked_at = clock.seconds()
                 self._revision = view.revision
             return self._verdict
 
-    def _judge(self, survey: Survey) -> HealthVerdict:
+    def _assess_survey(self, survey: Survey) -> HealthVerdict:
         ring = survey.ring
         cache = self.redundancy.availability
         if not ring.members:
@@ -68,9 +68,9 @@ class ClusterHealth:
             *(cache.resolve_needs(settings, STRICT) for settings in cache.group_buckets()),
         }
 
-        def assess_outage(absent_members: frozenset[str]) -> Iterator[Prospect]:
+        def assess_outage(absent_members: frozenset[str]) -> Iterator[RequestOutlook]:
             return map(
-                RingOutage(ring, self.redundancy.view.second_ring, absent_members).judge, needs
+                RingOutage(ring, self.redundancy.view.second_ring, absent_members).assess, needs
             )
 
         absent_members = survey.down | survey.silent

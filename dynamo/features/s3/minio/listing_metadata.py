@@ -14,11 +14,11 @@ from dynamo.features.s3.xml import element
 from dynamo.features.tags.rules import TAGS
 from dynamo.kernel.coordinator.requests import ListEntry
 from dynamo.kernel.model.documents import text_of
-from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX, shown_meta
+from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX, visible_meta
 from dynamo.kernel.model.record import Version
 
 _NOT_IN_XML_NAMES = re.compile(r"[^A-Za-z0-9._-]")
-_ENCRYPTION = {
+_ENCRYPTION_HEADERS = {
     "cluster": "X-Amz-Server-Side-Encryption",
     "customer": "X-Amz-Server-Side-Encryption-Customer-Algorithm",
 }
@@ -48,8 +48,8 @@ def metadata_elements(
         return False
 
     elements = ""
-    if check_visible(read_action, has_content=bool(shown_meta(version.meta))):
-        elements += _user_metadata(version, entry.content_type)
+    if check_visible(read_action, has_content=bool(visible_meta(version.meta))):
+        elements += _user_metadata_element(version, entry.content_type)
     if (tags := text_of(version.notes, TAGS)) and check_visible(
         f"{read_action}Tagging", has_content=True
     ):
@@ -62,13 +62,13 @@ def _may_delete(call: S3Call, key: str, permissions: ObjectPermissions | None) -
     return any(call.access.is_allowed(action, call.bucket, key, permissions) for action in actions)
 
 
-def _user_metadata(version: Version, content_type: str) -> str:
+def _user_metadata_element(version: Version, content_type: str) -> str:
     headers = [element("content-type", content_type or DEFAULT_TYPE)]
     headers += [
-        element(_element_name(name), value) for name, value in shown_meta(version.meta).items()
+        element(_element_name(name), value) for name, value in visible_meta(version.meta).items()
     ]
     if key_type := key_kind(version):
-        headers.append(element(_ENCRYPTION[key_type], "AES256"))
+        headers.append(element(_ENCRYPTION_HEADERS[key_type], "AES256"))
     return element("UserMetadata", None, *headers)
 
 

@@ -14,15 +14,15 @@ from dynamo.errors import NoSuchBucket
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import not_implemented
 from dynamo.features.s3.minio.health import ClusterHealth
-from dynamo.http.errors import Answer, json_answer
+from dynamo.http.errors import HttpResponse, json_response
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.ops.problems.self_check import SelfCheck
 
 MINIO = "minio"
 
-_HEALTH = re.compile(r"health/(live|ready|cluster|cluster/read)/?")
-_ADMIN = re.compile(r"(admin|kms)/v[0-9]+/")
-_METRICS = re.compile(r"v2/metrics/|metrics/v3|prometheus/metrics")
+_HEALTH_PATH = re.compile(r"health/(live|ready|cluster|cluster/read)/?")
+_ADMIN_PATH = re.compile(r"(admin|kms)/v[0-9]+/")
+_METRICS_PATH = re.compile(r"v2/metrics/|metrics/v3|prometheus/metrics")
 _NO_ADMIN_API = (
     "MinIO's admin API is not supported. Manage users and policies with `dynamo key`, and inspect "
     "the cluster with `dynamo status`."
@@ -35,35 +35,35 @@ class MinioRoutes:
     self_check: SelfCheck
     health: ClusterHealth
 
-    async def answer(self, call: S3Call) -> Answer | None:
+    async def handle_call(self, call: S3Call) -> HttpResponse | None:
         """Return the response to a call below `/minio/`, or None if it addresses the bucket."""
         is_signed = b"authorization" in call.fields or b"Signature=" in call.request.head.query
-        health_match = _HEALTH.fullmatch(call.key)
+        health_match = _HEALTH_PATH.fullmatch(call.key)
         if health_match and call.is_read and not (is_signed and await self._has_bucket()):
             call.request.operation = "HealthCheck"
             return await self._check_health(call, health_match[1])
-        if _ADMIN.match(call.key):
+        if _ADMIN_PATH.match(call.key):
             is_admin_client = b"madmin-go" in call.fields.get(b"user-agent", b"")
             if is_admin_client or not await self._has_bucket():
-                return json_answer({"Code": "NotImplemented", "Message": _NO_ADMIN_API}, 501)
-        if _METRICS.match(call.key) and not await self._has_bucket():
+                return json_response({"Code": "NotImplemented", "Message": _NO_ADMIN_API}, 501)
+        if _METRICS_PATH.match(call.key) and not await self._has_bucket():
             raise not_implemented(
                 "MinIO's metrics are not supported. Use /metrics on the API port."
             )
         return None
 
-    async def _check_health(self, call: S3Call, check_name: str) -> Answer:
+    async def _check_health(self, call: S3Call, check_name: str) -> HttpResponse:
         headers = [(b"Cache-Control", b"no-store")]
-        if check_name != "live" and self.self_check.why_host_not_ready() is not None:
-            return Answer(503, [*headers, (b"X-Minio-Server-Status", b"offline")])
+        if check_name != "live" and self.self_check.host_readiness_problem() is not None:
+            return HttpResponse(503, [*headers, (b"X-Minio-Server-Status", b"offline")])
         if check_name in ("live", "ready"):
-            return Answer(200, headers)
+            return HttpResponse(200, headers)
         verdict = await self.health.check()
         headers.append((b"X-Minio-Write-Quorum", b"%d" % verdict.write_quorum))
         if call.is_true("maintenance"):
-            return Answer(200 if verdict.can_stop_host else 412, headers)
+            return HttpResponse(200 if verdict.can_stop_host else 412, headers)
         is_available = verdict.can_read and (verdict.can_write or check_name == "cluster/read")
-        return Answer(200 if is_available else 503, headers)
+        return HttpResponse(200 if is_available else 503, headers)
 
     async def _has_bucket(self) -> bool:
         try:

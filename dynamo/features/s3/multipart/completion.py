@@ -15,7 +15,12 @@ import attrs
 
 from dynamo.errors import CallersFault, ClientLeft, MissingChunks, NoSuchFile, PreconditionFailed
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.checksums import DEFAULT, SIZES, claimed_checksums, joint_checksum
+from dynamo.features.s3.checksums import (
+    CHECKSUM_SIZES,
+    DEFAULT_ALGORITHM,
+    claimed_checksums,
+    combine_checksums,
+)
 from dynamo.features.s3.copying import checksum_elements
 from dynamo.features.s3.encryption import encryption_headers
 from dynamo.features.s3.errors import S3Error, invalid_request, malformed_xml
@@ -38,10 +43,10 @@ from dynamo.features.s3.multipart.stored_parts import (
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, checksums_of, new_version_headers
 from dynamo.features.s3.uploads import read_condition, read_document
-from dynamo.features.s3.xml import child_text, element, parse, xml_answer
+from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import versioning_of
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.requests import STRICT, Upload, WriteResult
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, SYSTEM_META_PREFIX
@@ -50,7 +55,7 @@ from dynamo.kernel.model.formats.upload_names import part_key
 from dynamo.kernel.model.record import Version, make_draft
 from dynamo.kernel.wire.protocol import RELEASE_0_6
 from dynamo.rest.parameters import read_attempt
-from dynamo.runtime.outcomes import all_results, results_in_batches
+from dynamo.runtime.outcomes import gather_in_batches, gather_results
 
 PART_BYTES_MIN = 5 * 1024 * 1024
 """Minimum size of every part except the last."""
@@ -79,7 +84,7 @@ class _ListedPart:
 
 
 @operations.route("POST /bucket/key?uploadId", "PutObject")
-async def complete(store: S3Store, call: S3Call) -> Answer:
+async def complete_upload(store: S3Store, call: S3Call) -> HttpResponse:
     """Assemble the object from the listed parts.
 
     A retry with the same parts succeeds again. Once the object is stored, the upload is deleted
@@ -90,17 +95,19 @@ async def complete(store: S3Store, call: S3Call) -> Answer:
     )
     claimed_checksums(call.fields)  # Reject a malformed checksum before reading the parts.
     body = await read_document(store, call, _BODY_BYTES_MAX, has_checksum=False)
-    return await _completion_answer(store, call, *await run_shielded(_finish(store, call, body)))
+    return await _completion_response(
+        store, call, *await run_shielded(_finish_upload(store, call, body))
+    )
 
 
-async def _finish(store: S3Store, call: S3Call, body: bytes) -> tuple[Version, str]:
+async def _finish_upload(store: S3Store, call: S3Call, body: bytes) -> tuple[Version, str]:
     """Create the object from the parts listed in `body`, and delete the upload.
 
     Return the object's version and version id.
     """
     listed_parts = read_parts(body, call)
-    etag = _joint_etag([part.etag for part in listed_parts])
-    outcome = _outcome_of(store, call)
+    etag = _multipart_etag([part.etag for part in listed_parts])
+    outcome = _make_outcome(store, call)
     attempt = read_attempt(call.request)
     part_keys = None
     try:
@@ -126,7 +133,7 @@ async def _finish(store: S3Store, call: S3Call, body: bytes) -> tuple[Version, s
     return version, version_id
 
 
-def _outcome_of(store: S3Store, call: S3Call) -> UploadOutcome:
+def _make_outcome(store: S3Store, call: S3Call) -> UploadOutcome:
     upload_id = call.query["uploadId"]
     if _UPLOAD_ID.fullmatch(upload_id) is None:
         raise no_such_upload()
@@ -140,7 +147,7 @@ async def _join_parts(
     reads = chain(
         [find_upload(store, call)], (_read_part(store, call, part.number) for part in listed_parts)
     )
-    upload_and_parts: list[Any] = await results_in_batches(reads)
+    upload_and_parts: list[Any] = await gather_in_batches(reads)
     upload, *stored_parts = upload_and_parts
     require_customer_key(store, call, upload)
     parts = [
@@ -148,16 +155,16 @@ async def _join_parts(
         for listed_part, part in zip(listed_parts, stored_parts, strict=True)
     ]
     part_list = [
-        _part_of(upload, listed_part.number, part)
+        _make_part(upload, listed_part.number, part)
         for listed_part, part in zip(listed_parts, parts, strict=True)
     ]
-    algorithm, checksum = _joint_checksum(call, upload, part_list)
+    algorithm, checksum = _verify_checksum(call, upload, part_list)
     _check_size(call, sum(part.size for part in parts))
     meta = {CHECKSUM_META_PREFIX + algorithm: checksum}
     key_lookup = find_part_keys(store.coordinator, upload.bucket, upload.key, upload.id)
     try:
-        write_and_keys: list[Any] = await all_results(
-            [_make_object(store, call, upload, parts, part_list, meta, outcome), key_lookup]
+        write_and_keys: list[Any] = await gather_results(
+            [_assemble_object(store, call, upload, parts, part_list, meta, outcome), key_lookup]
         )
     except MissingChunks:
         await find_upload(store, call)  # Report a concurrent abort as NoSuchUpload.
@@ -166,7 +173,7 @@ async def _join_parts(
     return write_result, part_keys
 
 
-async def _make_object(
+async def _assemble_object(
     store: S3Store,
     call: S3Call,
     upload: PendingUpload,
@@ -180,7 +187,7 @@ async def _make_object(
     meta.pop(CHECKSUM_META, None)
     # The part list is stored as the object's last chunk.
     encoded_parts, meta[PARTS_META] = encode_parts(part_list)
-    etag = _joint_etag([part.etag for part in parts])
+    etag = _multipart_etag([part.etag for part in parts])
     members = tuple(member.name for member in store.coordinator.view.ring.members)
     object_upload = Upload(
         body=join_chunks(parts, encoded_parts, members),
@@ -212,8 +219,8 @@ async def _claim_and_write(
             options=STRICT,
             condition=condition,
             # Each conditional completion must evaluate its condition again.
-            attempt=outcome.completion if condition is None else read_attempt(call.request),
-            client_left=call.request.has_client_left,
+            attempt=outcome.completion_attempt if condition is None else read_attempt(call.request),
+            client_left=call.request.check_client_left,
             author=call.access.author(),
         )
     except CallersFault as error:
@@ -229,10 +236,10 @@ async def _claim_and_write(
 
 
 @operations.route("DELETE /bucket/key?uploadId", "AbortMultipartUpload")
-async def abort(store: S3Store, call: S3Call) -> Answer:
+async def abort_upload(store: S3Store, call: S3Call) -> HttpResponse:
     """Delete an upload and its parts. A retry of the same request succeeds again."""
     call.access.require("write", call.bucket, call.key)
-    outcome = _outcome_of(store, call)
+    outcome = _make_outcome(store, call)
     attempt = read_attempt(call.request)
     try:
         await find_upload(store, call)
@@ -254,12 +261,14 @@ async def abort(store: S3Store, call: S3Call) -> Answer:
     is_confirmed = is_pending and store.coordinator.view.protocol.all_support(RELEASE_0_6)
     if not is_confirmed and await _find_completed_object(store, call):
         raise no_such_upload()
-    return Answer(204, [])
+    return HttpResponse(204, [])
 
 
 def read_parts(body: bytes, call: S3Call | None = None) -> list[_ListedPart]:
     """Parse and validate the part list of a CompleteMultipartUpload request."""
-    root = parse(body, "CompleteMultipartUpload", call, marks_max=PARTS_MAX * _XML_ITEMS_PER_PART)
+    root = parse_xml(
+        body, "CompleteMultipartUpload", call, max_items=PARTS_MAX * _XML_ITEMS_PER_PART
+    )
     listed_parts = [_read_listed_part(child) for child in root.findall("Part")]
     if not listed_parts:
         raise malformed_xml("List at least one part.")
@@ -272,7 +281,7 @@ def _read_listed_part(part: ElementTree.Element) -> _ListedPart:
     number = (child_text(part, "PartNumber") or "").strip()
     if _NUMBER.fullmatch(number) is None or not 1 <= int(number) <= PARTS_MAX:
         raise malformed_xml(f"Each part has a PartNumber from 1 to {PARTS_MAX}.")
-    texts = {name: child_text(part, f"Checksum{name.upper()}") for name in SIZES}
+    texts = {name: child_text(part, f"Checksum{name.upper()}") for name in CHECKSUM_SIZES}
     checksums = {name: value.strip() for name, value in texts.items() if value}
     return _ListedPart(int(number), (child_text(part, "ETag") or "").strip().strip('"'), checksums)
 
@@ -299,7 +308,7 @@ def _check_part(
             "InvalidPart",
             f"Part {listed_part.number} was not uploaded with this ETag or checksum.",
         )
-    checksum_choice = upload.chosen_checksum
+    checksum_choice = upload.checksum_choice
     if (
         checksum_choice is not None
         and checksum_choice[1] == "COMPOSITE"
@@ -319,21 +328,21 @@ def _check_part(
     return part
 
 
-def _part_of(upload: PendingUpload, number: int, part: Version) -> Part:
+def _make_part(upload: PendingUpload, number: int, part: Version) -> Part:
     nonce = base64.b64decode(part.meta.get(NONCE_META, ""))
     checksum = base64.b64decode(part.meta.get(CHECKSUM_META_PREFIX + upload.algorithm, ""))
     return Part(number, part.size, checksum, nonce)
 
 
-def _joint_checksum(call: S3Call, upload: PendingUpload, parts: Sequence[Part]) -> tuple[str, str]:
+def _verify_checksum(call: S3Call, upload: PendingUpload, parts: Sequence[Part]) -> tuple[str, str]:
     """Combine the parts' checksums, verify the result, and return its algorithm and value."""
-    algorithm, checksum_type = upload.chosen_checksum or (DEFAULT, "FULL_OBJECT")
+    algorithm, checksum_type = upload.checksum_choice or (DEFAULT_ALGORITHM, "FULL_OBJECT")
     requested_type = call.header("x-amz-checksum-type")
     if requested_type not in (None, checksum_type):
         raise invalid_request(
             f"The upload was created with checksum type {checksum_type}, not {requested_type}."
         )
-    checksum = joint_checksum(
+    checksum = combine_checksums(
         algorithm, checksum_type, [(part.checksum, part.size) for part in parts]
     )
     for name, value in claimed_checksums(call.fields).items():
@@ -382,7 +391,7 @@ async def _find_completed_object(store: S3Store, call: S3Call) -> tuple[Version,
     return None
 
 
-def _joint_etag(etags: list[str]) -> str:
+def _multipart_etag(etags: list[str]) -> str:
     """Return the multipart ETag: the MD5 of the parts' MD5s, a hyphen, and the part count.
 
     Return "" if any of `etags` is not hexadecimal.
@@ -394,9 +403,9 @@ def _joint_etag(etags: list[str]) -> str:
     return f"{hashlib.md5(digests, usedforsecurity=False).hexdigest()}-{len(etags)}"
 
 
-async def _completion_answer(
+async def _completion_response(
     store: S3Store, call: S3Call, version: Version, version_id: str
-) -> Answer:
+) -> HttpResponse:
     bucket = await store.coordinator.find_bucket(call.bucket)
     elements = [
         element("Location", call.request.source.origin + call.request.path.decode("latin-1")),
@@ -405,8 +414,8 @@ async def _completion_answer(
         element("ETag", f'"{version.etag}"'),
         *checksum_elements(checksums_of(version)),
     ]
-    response = xml_answer("CompleteMultipartUploadResult", elements)
+    response = xml_response("CompleteMultipartUploadResult", elements)
     response.headers.extend(encryption_headers(call, version))
     response.headers.extend(new_version_headers(version_id))
-    response.headers.extend(store.expiry.of_object(bucket.properties, call.key, version))
+    response.headers.extend(store.expiry.expiration_headers(bucket.properties, call.key, version))
     return response

@@ -6,8 +6,13 @@ from typing import get_args
 
 from dynamo.features.encryption.service import default_key
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.checksums import DEFAULT, ChecksumType, can_join, read_algorithm
-from dynamo.features.s3.encryption import encryption_headers, read_key
+from dynamo.features.s3.checksums import (
+    DEFAULT_ALGORITHM,
+    ChecksumType,
+    can_combine,
+    read_algorithm,
+)
+from dynamo.features.s3.encryption import encryption_headers, read_encryption_key
 from dynamo.features.s3.errors import invalid_request
 from dynamo.features.s3.multipart.pending import CHECKSUM_META, REPEATS_MAX
 from dynamo.features.s3.multipart.permissions import authorize_creation
@@ -20,22 +25,22 @@ from dynamo.features.s3.storage_classes import (
 )
 from dynamo.features.s3.store import S3Store, stored_meta
 from dynamo.features.s3.uploads import DEFAULT_TYPE
-from dynamo.features.s3.xml import element, xml_answer
-from dynamo.http.errors import Answer
+from dynamo.features.s3.xml import element, xml_response
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.requests import STRICT, Upload
-from dynamo.kernel.model.formats.upload_names import make_upload_id, marker
+from dynamo.kernel.model.formats.upload_names import make_upload_id, marker_key
 from dynamo.rest.parameters import read_attempt
 
 operations = Operations()
 
 
 @operations.route("POST /bucket/key?uploads", "PutObject")
-async def create(store: S3Store, call: S3Call) -> Answer:
+async def create_upload(store: S3Store, call: S3Call) -> HttpResponse:
     """Start a multipart upload. A retry of the same request returns the same upload id."""
     meta = authorize_creation(call)
-    encryption_key = read_key(call)
-    checksum_choice = _read_choice(call)
+    encryption_key = read_encryption_key(call)
+    checksum_choice = _read_checksum_choice(call)
     bucket = call.known_bucket
     meta |= stored_meta(call.fields) | redirect_meta(call) | storage_class_meta(call)
     if checksum_choice is not None:
@@ -62,18 +67,18 @@ async def create(store: S3Store, call: S3Call) -> Answer:
         )
     write_result = await store.coordinator.put(
         call.bucket,
-        marker(call.key, upload_id),
+        marker_key(call.key, upload_id),
         upload,
         options=STRICT,
-        client_left=call.request.has_client_left,
+        client_left=call.request.check_client_left,
     )
     elements = (
         element("Bucket", call.bucket),
         element("Key", call.key),
         element("UploadId", upload_id),
     )
-    response = xml_answer("InitiateMultipartUploadResult", elements)
-    response.headers.extend(store.expiry.of_upload(bucket.properties, call.key, initiated_ms))
+    response = xml_response("InitiateMultipartUploadResult", elements)
+    response.headers.extend(store.expiry.abort_headers(bucket.properties, call.key, initiated_ms))
     if checksum_choice is not None:
         response.headers.append((b"X-Amz-Checksum-Algorithm", checksum_choice[0].upper().encode()))
         response.headers.append((b"X-Amz-Checksum-Type", checksum_choice[1].encode()))
@@ -82,7 +87,7 @@ async def create(store: S3Store, call: S3Call) -> Answer:
     return response
 
 
-def _read_choice(call: S3Call) -> tuple[str, ChecksumType] | None:
+def _read_checksum_choice(call: S3Call) -> tuple[str, ChecksumType] | None:
     """Return the checksum algorithm and type that the client requests, or None."""
     name = call.header("x-amz-checksum-algorithm")
     requested_type = call.header("x-amz-checksum-type")
@@ -92,9 +97,9 @@ def _read_choice(call: S3Call) -> tuple[str, ChecksumType] | None:
         return None
     algorithm = read_algorithm(name)
     if requested_type is None:
-        requested_type = "FULL_OBJECT" if algorithm == DEFAULT else "COMPOSITE"
+        requested_type = "FULL_OBJECT" if algorithm == DEFAULT_ALGORITHM else "COMPOSITE"
     for checksum_type in get_args(ChecksumType):
-        if requested_type == checksum_type and can_join(algorithm, checksum_type):
+        if requested_type == checksum_type and can_combine(algorithm, checksum_type):
             return algorithm, checksum_type
     raise invalid_request(
         f"The checksum type {requested_type} cannot be used with the algorithm {algorithm}."

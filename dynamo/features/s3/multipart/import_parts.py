@@ -13,16 +13,16 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions, Upload
 from dynamo.kernel.coordinator.version_import import VersionImport
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.upload_names import make_upload_id, marker, part_key
+from dynamo.kernel.model.formats.upload_names import make_upload_id, marker_key, part_key
 from dynamo.kernel.model.record import Version
-from dynamo.runtime.outcomes import results_in_batches
+from dynamo.runtime.outcomes import gather_in_batches
 
 UPLOADS_MAX = 1000
 """Maximum number of a file's uploads to search when resuming."""
 
 
 @attrs.frozen
-class ImportParts:
+class ImportUploads:
     """The uploads that hold parts of imported versions of the file `key`."""
 
     coordinator: Coordinator
@@ -46,20 +46,20 @@ class ImportParts:
         upload_id = make_upload_id(coordinator.wall_ms(), content_name)
         marker_upload = Upload(body=BufferedBody(b""), is_plain=True, is_counted=not checks_quota)
         await coordinator.put(
-            bucket_name, marker(key, upload_id), marker_upload, options=self.options
+            bucket_name, marker_key(key, upload_id), marker_upload, options=self.options
         )
         return upload_id, []
 
-    async def read(self, upload_id: str, count: int) -> list[Version]:
+    async def read_parts(self, upload_id: str, count: int) -> list[Version]:
         """Return those of the parts 1 to `count` that exist."""
         keys = (part_key(self.key, upload_id, number + 1) for number in range(count))
         read = self.coordinator.replicas.read
-        read_results = await results_in_batches(
-            read(self.bucket, key, self.options) for key in keys
-        )
+        read_results = await gather_in_batches(read(self.bucket, key, self.options) for key in keys)
         return [part for read_result in read_results for part in read_result.record.siblings()[:1]]
 
-    async def join(self, target: VersionImport, parts: list[Version], part_list: bytes) -> Version:
+    async def join_parts(
+        self, target: VersionImport, parts: list[Version], part_list: bytes
+    ) -> Version:
         """Return a new version whose content is the concatenation of `parts`.
 
         `part_list` is the original object's part list, or empty if it was not a multipart upload.

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from dynamo.features.s3.access.users import owners_in
+from dynamo.features.s3.access.users import make_owner_renderer
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.listing import form_elements, group_elements, name_encoder
+from dynamo.features.s3.listing import name_encoder, page_elements, prefix_elements
 from dynamo.features.s3.multipart.pending import (
     CHECKSUM_META,
+    decode_checksum_choice,
     find_upload,
     iter_uploads,
-    read_choice,
 )
 from dynamo.features.s3.multipart.stored_parts import find_parts
 from dynamo.features.s3.operations import Operations
@@ -19,8 +19,8 @@ from dynamo.features.s3.storage_classes import (
     storage_class_of,
 )
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.xml import element, xml_answer
-from dynamo.http.errors import Answer
+from dynamo.features.s3.xml import element, xml_response
+from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.requests import ListEntry
 from dynamo.kernel.model.documents import Documents
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
@@ -35,19 +35,19 @@ operations = Operations()
 
 
 @operations.route("GET /bucket/key?uploadId", "ListMultipartUploadParts")
-async def list_parts(store: S3Store, call: S3Call) -> Answer:
+async def list_parts(store: S3Store, call: S3Call) -> HttpResponse:
     """List the parts that were uploaded so far."""
     call.access.require("write", call.bucket, call.key)
     upload = await find_upload(store, call)
-    part_marker = call.number("part-number-marker", 0, _NUMBER_MAX)
-    limit = call.number("max-parts", _LIST_MAX, _LIST_MAX)
+    part_marker = call.read_number("part-number-marker", 0, _NUMBER_MAX)
+    limit = call.read_number("max-parts", _LIST_MAX, _LIST_MAX)
     parts = []
     if limit:
         parts = await find_parts(
             store.coordinator, call.bucket, call.key, upload.id, part_marker, limit + 1
         )
     page = parts[:limit]
-    render_owners = _owners(store, call)
+    render_owners = _make_owners_renderer(store, call)
     elements = [
         element("Bucket", call.bucket),
         element("Key", call.key),
@@ -55,38 +55,38 @@ async def list_parts(store: S3Store, call: S3Call) -> Answer:
         *render_owners(upload.version.notes),
         element("StorageClass", storage_class_of(upload.version.meta)),
         element("PartNumberMarker", part_marker),
-        element("NextPartNumberMarker", _number(page[-1]) if page else 0),
+        element("NextPartNumberMarker", _part_number(page[-1]) if page else 0),
         element("MaxParts", limit),
         element("IsTruncated", len(parts) > limit),
     ]
-    if upload.chosen_checksum is not None:
-        elements.append(element("ChecksumAlgorithm", upload.chosen_checksum[0].upper()))
-        elements.append(element("ChecksumType", upload.chosen_checksum[1]))
-    elements += [_part(part, upload.algorithm) for part in page]
-    response = xml_answer("ListPartsResult", elements)
+    if upload.checksum_choice is not None:
+        elements.append(element("ChecksumAlgorithm", upload.checksum_choice[0].upper()))
+        elements.append(element("ChecksumType", upload.checksum_choice[1]))
+    elements += [_part_element(part, upload.algorithm) for part in page]
+    response = xml_response("ListPartsResult", elements)
     bucket = call.known_bucket
     initiated_ms = wall_ms_of(upload.version.stamp)
-    response.headers.extend(store.expiry.of_upload(bucket.properties, call.key, initiated_ms))
+    response.headers.extend(store.expiry.abort_headers(bucket.properties, call.key, initiated_ms))
     return response
 
 
-def _owners(store: S3Store, call: S3Call) -> Callable[[Documents], tuple[str, str]]:
+def _make_owners_renderer(store: S3Store, call: S3Call) -> Callable[[Documents], tuple[str, str]]:
     """Return a function that renders an upload's `Initiator` and `Owner` elements.
 
     They are identical, because an authorized access key acts for the bucket owner.
     """
     bucket = call.known_bucket
-    render_initiator = owners_in(store, bucket, "Initiator")
-    render_owner = owners_in(store, bucket)
+    render_initiator = make_owner_renderer(store, bucket, "Initiator")
+    render_owner = make_owner_renderer(store, bucket)
     return lambda notes: (render_initiator(notes), render_owner(notes))
 
 
-def _part(part: ListEntry, algorithm: str) -> str:
+def _part_element(part: ListEntry, algorithm: str) -> str:
     checksum = part.meta.get(CHECKSUM_META_PREFIX + algorithm)
     return element(
         "Part",
         None,
-        element("PartNumber", _number(part)),
+        element("PartNumber", _part_number(part)),
         element("LastModified", timestamp(part.modified_ms)),
         element("ETag", f'"{part.etag}"'),
         element("Size", part.size),
@@ -94,25 +94,25 @@ def _part(part: ListEntry, algorithm: str) -> str:
     )
 
 
-def _number(part: ListEntry) -> int:
+def _part_number(part: ListEntry) -> int:
     return int(part.key[-5:])
 
 
 @operations.route("GET /bucket?uploads", "ListBucketMultipartUploads")
-async def list_uploads(store: S3Store, call: S3Call) -> Answer:
+async def list_uploads(store: S3Store, call: S3Call) -> HttpResponse:
     """List a bucket's incomplete multipart uploads."""
     prefix = call.query.get("prefix", "")
     delimiter = call.query.get("delimiter", "")
     call.access.require("write", call.bucket, prefix)
     key = call.query.get("key-marker", "")
     upload_id = call.query.get("upload-id-marker", "") if key else ""
-    limit = call.number("max-uploads", _LIST_MAX, _LIST_MAX)
+    limit = call.read_number("max-uploads", _LIST_MAX, _LIST_MAX)
     encode = name_encoder(call)
     common_prefixes: list[str] = []
     uploads: list[str] = []
     is_truncated = False
     next_key = next_id = ""
-    render_owners = _owners(store, call)
+    render_owners = _make_owners_renderer(store, call)
     async for name, entry in iter_uploads(store, call.bucket, prefix, delimiter, key, upload_id):
         if len(common_prefixes) + len(uploads) >= limit:
             is_truncated = limit > 0
@@ -123,26 +123,28 @@ async def list_uploads(store: S3Store, call: S3Call) -> Answer:
             common_prefixes.append(name)
         else:
             next_id = split_marker(entry.key)[1]
-            uploads.append(_upload(encode(name), next_id, entry, render_owners(entry.notes)))
+            uploads.append(
+                _upload_element(encode(name), next_id, entry, render_owners(entry.notes))
+            )
     elements = [
         element("Bucket", call.bucket),
         element("KeyMarker", encode(key)),
         element("UploadIdMarker", upload_id),
         element("Prefix", encode(prefix)),
         element("MaxUploads", limit),
-        *form_elements(call, encode, is_truncated),
+        *page_elements(call, encode, is_truncated),
     ]
     if is_truncated:
         elements.append(element("NextKeyMarker", encode(next_key)))
         elements.append(element("NextUploadIdMarker", next_id))
-    return xml_answer(
+    return xml_response(
         "ListMultipartUploadsResult",
-        [*elements, *uploads, *group_elements(common_prefixes, encode)],
+        [*elements, *uploads, *prefix_elements(common_prefixes, encode)],
     )
 
 
-def _upload(name: str, upload_id: str, entry: ListEntry, owners: Iterable[str]) -> str:
-    checksum_choice = read_choice(entry.meta.get(CHECKSUM_META))
+def _upload_element(name: str, upload_id: str, entry: ListEntry, owners: Iterable[str]) -> str:
+    checksum_choice = decode_checksum_choice(entry.meta.get(CHECKSUM_META))
     elements = [
         element("Key", name),
         element("UploadId", upload_id),

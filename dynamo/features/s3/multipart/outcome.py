@@ -22,14 +22,14 @@ from dynamo.features.s3.multipart.stored_parts import close_upload, delete_parts
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, Upload
-from dynamo.kernel.model.formats.upload_names import claims_prefix, list_key, marker
+from dynamo.kernel.model.formats.upload_names import claims_prefix, list_key, marker_key
 from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES
-from dynamo.runtime.outcomes import all_results, results_in_batches
+from dynamo.runtime.outcomes import gather_in_batches, gather_results
 
 CLAIMS_MAX = 1000
 """Maximum number of claims that are read for one upload."""
 
-PAUSE_S = (0.02, 0.5)
+BACKOFF_RANGE_S = (0.02, 0.5)
 """Bounds of the randomized exponential backoff while another request holds a claim."""
 
 
@@ -48,11 +48,11 @@ class UploadOutcome:
     """The key of this request's claim, if it may have been stored."""
 
     _etag: str = ""
-    _claiming: Deferred[bool] | None = None
-    _began_at: float = 0.0
+    _pending_claim: Deferred[bool] | None = None
+    _started_at: float = 0.0
 
     @property
-    def completion(self) -> Attempt:
+    def completion_attempt(self) -> Attempt:
         """The idempotency key that all completions of the upload share."""
         digest = hashlib.blake2b(self.upload_id.encode(), digest_size=IDEMPOTENT_ID_BYTES).digest()
         return Attempt(digest, accepts_replaced=True)
@@ -64,21 +64,21 @@ class UploadOutcome:
         The block must call `await_claim` before it writes. An earlier error withdraws the claim.
         """
         self._etag = etag
-        self._began_at = self.coordinator.clock.seconds()
-        self._claiming = Deferred.fromCoroutine(self._acquire())
+        self._started_at = self.coordinator.clock.seconds()
+        self._pending_claim = Deferred.fromCoroutine(self._acquire())
         try:
             yield
         except Exception:
-            if self._claiming is not None:
+            if self._pending_claim is not None:
                 # Without a quorum, waiting for this would delay the error by another timeout.
                 Deferred.fromCoroutine(self.withdraw())
             raise
 
     async def await_claim(self) -> bool:
         """Return True if the object may be written. Renew a claim before rivals could ignore it."""
-        if not await self._end_claiming():
+        if not await self._take_pending_claim():
             return False
-        age_s = self.coordinator.clock.seconds() - self._began_at
+        age_s = self.coordinator.clock.seconds() - self._started_at
         if age_s < self.coordinator.buckets.defaults.timeout / 2:
             return True
         await self._release()
@@ -87,12 +87,12 @@ class UploadOutcome:
     async def withdraw(self) -> None:
         """Try to delete this request's claim. It must be certain that it stores no object."""
         with suppress(DynamoError):
-            await self._end_claiming()
+            await self._take_pending_claim()
         await self._release()
 
-    async def _end_claiming(self) -> bool:
-        pending_claim = self._claiming
-        self._claiming = None
+    async def _take_pending_claim(self) -> bool:
+        pending_claim = self._pending_claim
+        self._pending_claim = None
         return pending_claim is not None and await pending_claim
 
     async def _acquire(self) -> bool:
@@ -137,14 +137,14 @@ class UploadOutcome:
         close_call = close_upload(
             self.coordinator, self.bucket, self.key, self.upload_id, part_keys
         )
-        await all_results([close_call, self.store_receipt(self.completion)])
+        await gather_results([close_call, self.store_receipt(self.completion_attempt)])
         Deferred.fromCoroutine(self._delete_leftovers())
 
     async def _delete_leftovers(self) -> None:
         with suppress(DynamoError):
             await delete_parts(self.coordinator, self.bucket, self.key, self.upload_id)
             claims = await self._find_claims()
-            await results_in_batches(self._delete(claim.key) for claim in claims)
+            await gather_in_batches(self._delete(claim.key) for claim in claims)
 
     async def abort(self) -> bool:
         """Delete the upload. Return False if a completion has stored the object, or still may."""
@@ -154,7 +154,7 @@ class UploadOutcome:
             if not (any(map(self._is_recent, claims)) and await retry_backoff.pause()):
                 await self.finish([])
                 return False
-        return not await self.has_receipt(self.completion)
+        return not await self.has_receipt(self.completion_attempt)
 
     async def store_receipt(self, attempt: Attempt) -> None:
         """Remember an idempotency key in a tombstone, which outlives the upload."""
@@ -187,7 +187,7 @@ class UploadOutcome:
         return page.objects
 
     async def _is_pending(self) -> bool:
-        key = marker(self.key, self.upload_id)
+        key = marker_key(self.key, self.upload_id)
         read_result = await self.coordinator.get(self.bucket, key, options=STRICT)
         return bool(read_result.record.siblings())
 
@@ -206,14 +206,14 @@ class _Backoff:
     def __init__(self, coordinator: Coordinator) -> None:
         self._clock = coordinator.clock
         self._rng = coordinator.replicas.rng
-        self._until = self._clock.seconds() + coordinator.buckets.defaults.timeout / 2
-        self._count = 0
+        self._deadline = self._clock.seconds() + coordinator.buckets.defaults.timeout / 2
+        self._attempts = 0
 
     async def pause(self) -> bool:
         """Wait before the next attempt, or return False if the time is up."""
-        if self._clock.seconds() >= self._until:
+        if self._clock.seconds() >= self._deadline:
             return False
-        self._count += 1
-        delay_s = self._rng.uniform(0, backoff(self._count, *PAUSE_S))
+        self._attempts += 1
+        delay_s = self._rng.uniform(0, backoff(self._attempts, *BACKOFF_RANGE_S))
         await deferLater(self._clock, delay_s)  # type: ignore[arg-type]
         return True

@@ -10,13 +10,13 @@ from functools import partial
 from msgspec.structs import replace
 
 from dynamo.errors import CallersFault, TooLarge
-from dynamo.features.encryption.rules.content import NONCE_BYTES, crypt_from
+from dynamo.features.encryption.rules.content import NONCE_BYTES, make_stream_cipher
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import claimed_checksums
-from dynamo.features.s3.copying import copied, read_source, source_headers
+from dynamo.features.s3.copying import copy_response, read_source, source_headers
 from dynamo.features.s3.digests import ObjectBody, SentDigests
-from dynamo.features.s3.encryption import SOURCE, check_customer_key, read_customer_key
+from dynamo.features.s3.encryption import SOURCE_SSE_C_PREFIX, check_customer_key, read_customer_key
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.multipart.pending import (
     NONCE_META,
@@ -26,11 +26,11 @@ from dynamo.features.s3.multipart.pending import (
 )
 from dynamo.features.s3.multipart.permissions import authorize_continuation
 from dynamo.features.s3.multipart.stored_parts import PARTS_MAX, find_parts
-from dynamo.features.s3.objects import written_headers
+from dynamo.features.s3.objects import write_response_headers
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_upload
-from dynamo.http.errors import Answer
+from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, FILE_BYTES_MAX, StreamedBody
 from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.requests import Upload
@@ -45,71 +45,75 @@ operations = Operations()
 
 
 @operations.route("PUT /bucket/key?partNumber&uploadId", "PutObject")
-async def put_part(store: S3Store, call: S3Call) -> Answer:
+async def put_part(store: S3Store, call: S3Call) -> HttpResponse:
     """Store one part. A part that is sent again replaces the earlier one."""
 
     async def find_marker() -> Version:
         return (await find_upload(store, call)).version
 
     await authorize_continuation(call, find_marker, makes_object=False)
-    number = call.number("partNumber", 0, PARTS_MAX + 1)
+    number = call.read_number("partNumber", 0, PARTS_MAX + 1)
     if not 1 <= number <= PARTS_MAX:
         raise invalid_argument(f"The part number must be a whole number from 1 to {PARTS_MAX}.")
     upload = await find_upload(store, call)
     if b"x-amz-copy-source" in call.fields:
         return await _copy_part(store, call, upload, number)
     _require_algorithm(call, upload)
-    customer_key = _customer_key(store, call, upload)
+    customer_key = _verify_customer_key(store, call, upload)
     body = read_upload(store, call, customer_key, upload.algorithm)
-    version = await _store(store, call, upload, number, body)
-    return Answer(200, written_headers(call, version))
+    version = await _store_part(store, call, upload, number, body)
+    return HttpResponse(200, write_response_headers(call, version))
 
 
-async def _copy_part(store: S3Store, call: S3Call, upload: PendingUpload, number: int) -> Answer:
+async def _copy_part(
+    store: S3Store, call: S3Call, upload: PendingUpload, number: int
+) -> HttpResponse:
     """Copy a byte range of another object into a part."""
-    customer_key = _customer_key(store, call, upload)
+    customer_key = _verify_customer_key(store, call, upload)
     source_read, version = await read_source(store, call)
-    source_customer_key = check_customer_key(store, call, version, SOURCE)
-    start, stop = _source_range(call, version.size)
+    source_customer_key = check_customer_key(store, call, version, SOURCE_SSE_C_PREFIX)
+    start, stop = _read_source_range(call, version.size)
     pieces = store.coordinator.stream(source_read, version, start, stop, source_customer_key)
-    source = StreamedBody(_until_disconnect(call, pieces), stop - start)
+    source = StreamedBody(_stream_while_connected(call, pieces), stop - start)
     body = ObjectBody(source, SentDigests(), upload.algorithm, store.in_thread)
     part = Upload(body=body, key=customer_key, describe=partial(body.describe, customer_key))
-    response = copied(call, "CopyPartResult", await _store(store, call, upload, number, part))
+    response = copy_response(
+        call, "CopyPartResult", await _store_part(store, call, upload, number, part)
+    )
     response.headers.extend(source_headers(source_read))
     return response
 
 
-async def _until_disconnect(
+async def _stream_while_connected(
     call: S3Call, pieces: AsyncIterator[bytes]
 ) -> AsyncGenerator[bytes, None]:
     async for piece in pieces:
-        require_client(call.request.has_client_left)
+        require_client(call.request.check_client_left)
         yield piece
 
 
-async def _store(
+async def _store_part(
     store: S3Store, call: S3Call, upload: PendingUpload, number: int, part: Upload
 ) -> Version:
     """Store a part, encrypted if the upload is, and return its version."""
-    await _require_fit(store, upload, number, part.body.length or 0)
+    await _check_chunk_limit(store, upload, number, part.body.length or 0)
     meta = {}
     encrypt = None
     if KEY_META in upload.version.meta:
         content_key = store.encryption.content_key(upload.version, part.key)
         # Parts share a key, so every attempt to upload one needs a fresh nonce.
         nonce = store.encryption.random_bytes(NONCE_BYTES)
-        encrypt = crypt_from(content_key, nonce)
+        encrypt = make_stream_cipher(content_key, nonce)
         meta = {
             KEY_META: upload.version.meta[KEY_META],
             NONCE_META: base64.b64encode(nonce).decode(),
         }
     body = replace(part, meta=meta, encrypt=encrypt, is_plain=True, in_chunks=True)
     attempt = read_attempt(call.request)
-    return await store_part_record(store, call, upload.part(number), body, attempt)
+    return await store_part_record(store, call, upload.part_key(number), body, attempt)
 
 
-async def _require_fit(store: S3Store, upload: PendingUpload, number: int, size: int) -> None:
+async def _check_chunk_limit(store: S3Store, upload: PendingUpload, number: int, size: int) -> None:
     """Raise `TooLarge` now, rather than at completion, if this part makes the object too large.
 
     The limit is on chunks. Each part begins a new one, and the part list takes one more.
@@ -120,7 +124,7 @@ async def _require_fit(store: S3Store, upload: PendingUpload, number: int, size:
     usual_size = max([size, *(part.size for part in await list_parts(limit=1))])
     if number * _count_chunks(usual_size) < CHUNKS_MAX:
         return  # All parts but the last are usually equal in size, and numbered consecutively.
-    other_sizes = [part.size for part in await list_parts() if part.key != upload.part(number)]
+    other_sizes = [part.size for part in await list_parts() if part.key != upload.part_key(number)]
     if sum(map(_count_chunks, [size, *other_sizes])) >= CHUNKS_MAX:
         raise TooLarge("object", FILE_BYTES_MAX)
 
@@ -132,10 +136,10 @@ def _count_chunks(size: int) -> int:
 def require_customer_key(store: S3Store, call: S3Call, upload: PendingUpload) -> None:
     """Raise `S3Error` if the request has an optional SSE-C key that does not match the upload's."""
     if read_customer_key(call) is not None:
-        _customer_key(store, call, upload)
+        _verify_customer_key(store, call, upload)
 
 
-def _customer_key(store: S3Store, call: S3Call, upload: PendingUpload) -> bytes | None:
+def _verify_customer_key(store: S3Store, call: S3Call, upload: PendingUpload) -> bytes | None:
     """Return the request's SSE-C key, if any. Raise `S3Error` unless it matches the upload's."""
     customer_key = read_customer_key(call)
     if (customer_key is not None) != (key_kind(upload.version) == "customer"):
@@ -152,7 +156,7 @@ def _customer_key(store: S3Store, call: S3Call, upload: PendingUpload) -> bytes 
 
 def _require_algorithm(call: S3Call, upload: PendingUpload) -> None:
     """Reject a part whose checksum algorithm differs from the upload's."""
-    checksum_choice = upload.chosen_checksum
+    checksum_choice = upload.checksum_choice
     for algorithm in claimed_checksums(call.fields):
         if checksum_choice is not None and algorithm != checksum_choice[0]:
             raise invalid_request(
@@ -161,7 +165,7 @@ def _require_algorithm(call: S3Call, upload: PendingUpload) -> None:
             )
 
 
-def _source_range(call: S3Call, size: int) -> tuple[int, int]:
+def _read_source_range(call: S3Call, size: int) -> tuple[int, int]:
     """Parse `x-amz-copy-source-range` into a half-open byte range."""
     range_header = call.header("x-amz-copy-source-range")
     if range_header is None:

@@ -8,13 +8,13 @@ import attrs
 
 from dynamo.errors import NoSuchFile
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.checksums import DEFAULT, ChecksumType
+from dynamo.features.s3.checksums import DEFAULT_ALGORITHM, ChecksumType
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.store import S3Store
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, Upload
 from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
-from dynamo.kernel.model.formats.upload_names import MARKERS, marker, part_key, split_marker
+from dynamo.kernel.model.formats.upload_names import MARKERS, marker_key, part_key, split_marker
 from dynamo.kernel.model.record import Version
 
 CHECKSUM_META = SYSTEM_META_PREFIX + "upload-checksum"
@@ -28,7 +28,7 @@ REPEATS_MAX = 100
 attempt."""
 
 _LIST_MAX = 1000
-_LAST = "\U0010ffff"
+_LAST_CHAR = "\U0010ffff"
 """The highest code point. Appending it to a prefix skips the keys with that prefix."""
 
 
@@ -43,22 +43,22 @@ class PendingUpload:
     """The upload's marker, which holds the headers of the future object."""
 
     @property
-    def chosen_checksum(self) -> tuple[str, ChecksumType] | None:
+    def checksum_choice(self) -> tuple[str, ChecksumType] | None:
         """The checksum algorithm and type that the client chose, if any."""
-        return read_choice(self.version.meta.get(CHECKSUM_META))
+        return decode_checksum_choice(self.version.meta.get(CHECKSUM_META))
 
     @property
     def algorithm(self) -> str:
         """The algorithm of the checksum that the object will have."""
-        checksum_choice = self.chosen_checksum
-        return DEFAULT if checksum_choice is None else checksum_choice[0]
+        checksum_choice = self.checksum_choice
+        return DEFAULT_ALGORITHM if checksum_choice is None else checksum_choice[0]
 
-    def part(self, number: int) -> str:
+    def part_key(self, number: int) -> str:
         """Return the key under which a part is stored."""
         return part_key(self.key, self.id, number)
 
 
-def read_choice(encoded_choice: str | None) -> tuple[str, ChecksumType] | None:
+def decode_checksum_choice(encoded_choice: str | None) -> tuple[str, ChecksumType] | None:
     """Parse a `CHECKSUM_META` value into the checksum algorithm and type."""
     if encoded_choice is None:
         return None
@@ -71,7 +71,7 @@ async def find_upload(store: S3Store, call: S3Call) -> PendingUpload:
     upload_id = call.query["uploadId"]
     if "\0" not in upload_id:
         try:
-            _, version = await store.find(call.bucket, marker(call.key, upload_id))
+            _, version = await store.find(call.bucket, marker_key(call.key, upload_id))
             return PendingUpload(call.bucket, call.key, upload_id, version)
         except NoSuchFile:
             pass
@@ -98,7 +98,7 @@ async def store_part_record(
             body,
             options=STRICT,
             attempt=attempt,
-            client_left=call.request.has_client_left,
+            client_left=call.request.check_client_left,
         )
         assert write_result.version is not None
         try:
@@ -118,7 +118,7 @@ async def iter_uploads(
 
     Start after `key` and `upload_id`. With a `delimiter`, yield each common prefix once, with None.
     """
-    start_after = marker(key, upload_id or _LAST) if key else ""
+    start_after = marker_key(key, upload_id or _LAST_CHAR) if key else ""
     last_prefix = ""
     while True:
         page = await store.coordinator.list(
@@ -145,4 +145,4 @@ async def iter_uploads(
         start_after = page.next
         if last_prefix and split_marker(start_after)[0].startswith(last_prefix):
             # Skip the rest of this common prefix. Keys containing `_LAST_CHAR` may still follow.
-            start_after = max(start_after, f"{MARKERS}{last_prefix}{_LAST}")
+            start_after = max(start_after, f"{MARKERS}{last_prefix}{_LAST_CHAR}")

@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl, urlencode
 from msgspec.structs import replace
 
 from dynamo.features.access.rules.bucket_rules import POLICY
-from dynamo.features.s3.access.arguments import OF_NEW_OBJECTS, read_arguments
+from dynamo.features.s3.access.arguments import NEW_OBJECT_HEADERS, read_arguments
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
 from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
@@ -29,7 +29,7 @@ def authorize_creation(call: S3Call) -> dict[str, str]:
     """Authorize CreateMultipartUpload, and return the metadata that later policy checks need."""
     call.access.set_arguments(replace(call.access.arguments, creates_object=False))
     call.access.require("write", call.bucket, call.key)
-    headers = [(name, value) for name, value in call.fields.items() if name in OF_NEW_OBJECTS]
+    headers = [(name, value) for name, value in call.fields.items() if name in NEW_OBJECT_HEADERS]
     return {HEADERS_META: urlencode(headers)} if headers and _has_policy(call) else {}
 
 

@@ -8,9 +8,14 @@ from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ListEntry
-from dynamo.kernel.model.formats.upload_names import list_key, marker, parts_prefix, split_marker
+from dynamo.kernel.model.formats.upload_names import (
+    list_key,
+    marker_key,
+    parts_prefix,
+    split_marker,
+)
 from dynamo.kernel.model.record import Version
-from dynamo.runtime.outcomes import all_results, results_in_batches
+from dynamo.runtime.outcomes import gather_in_batches, gather_results
 
 PARTS_MAX = 10_000
 _PAGE_MAX = 1000
@@ -47,7 +52,12 @@ async def find_parts(
 async def find_upload_ids(coordinator: Coordinator, bucket: str, key: str, limit: int) -> list[str]:
     """Return the ids of up to `limit` unfinished uploads of one object."""
     page = await coordinator.list(
-        bucket, prefix=marker(key, ""), delimiter="", start_after="", limit=limit, options=STRICT
+        bucket,
+        prefix=marker_key(key, ""),
+        delimiter="",
+        start_after="",
+        limit=limit,
+        options=STRICT,
     )
     return [split_marker(entry.key)[1] for entry in page.objects]
 
@@ -95,7 +105,7 @@ async def close_upload(
     their own requests.
     """
     await delete_parts(coordinator, bucket, key, upload_id, part_keys)
-    await coordinator.delete(bucket, marker(key, upload_id), options=STRICT)
+    await coordinator.delete(bucket, marker_key(key, upload_id), options=STRICT)
 
 
 async def delete_parts(
@@ -111,7 +121,7 @@ async def delete_parts(
         if part_keys is None
         else part_keys
     )
-    await results_in_batches(
+    await gather_in_batches(
         coordinator.delete(bucket, part_key, options=STRICT) for part_key in keys
     )
 
@@ -130,6 +140,6 @@ async def find_part_keys(
 
     return [
         part_key
-        for keys in await all_results([list_part_keys(), find_list_key()])
+        for keys in await gather_results([list_part_keys(), find_list_key()])
         for part_key in keys
     ]

@@ -19,10 +19,10 @@ from collections.abc import Iterator, Mapping
 from functools import cache
 from xml.etree.ElementTree import Element
 
-from dynamo.features.s3.checksums import SIZES
+from dynamo.features.s3.checksums import CHECKSUM_SIZES
 from dynamo.features.s3.errors import S3Error, not_implemented
 
-_CHECKSUMS = " ".join(f"Checksum{name.upper()}" for name in SIZES)
+_CHECKSUMS = " ".join(f"Checksum{name.upper()}" for name in CHECKSUM_SIZES)
 _SIZE_LIMITS = "ObjectSizeGreaterThan ObjectSizeLessThan"
 _FILTERS = ("Filter", "And")
 _SEPARATORS = " \t\r\n,;"
@@ -137,10 +137,10 @@ def check_document(root: Element, code: str) -> list[str]:
     Raise `S3Error` with this code if the document is ambiguous, and with status 501 if it enables a
     feature that is not implemented.
     """
-    return list(dict.fromkeys(_check(root, SCHEMAS[root.tag], code)))
+    return list(dict.fromkeys(_check_element(root, SCHEMAS[root.tag], code)))
 
 
-def _check(parent: Element, schema: Mapping[str, str], code: str) -> Iterator[str]:
+def _check_element(parent: Element, schema: Mapping[str, str], code: str) -> Iterator[str]:
     child_marks = read_children(schema.get(parent.tag, "."))
     if "" in child_marks and parent.tag in schema and _has_misplaced_text(parent):
         raise S3Error(400, code, f"{parent.tag} can contain elements, but no text.")
@@ -172,7 +172,7 @@ def _check(parent: Element, schema: Mapping[str, str], code: str) -> Iterator[st
     parent[:] = valid_children
     for child in valid_children:
         if (len(child) or child.tag in schema) and child_marks[child.tag] != "?":
-            yield from _check(child, schema, code)
+            yield from _check_element(child, schema, code)
 
 
 def _unknown_element(parent: str, name: str, child_marks: Mapping[str, str], code: str) -> S3Error:

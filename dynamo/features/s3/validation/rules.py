@@ -9,26 +9,26 @@ import attrs
 
 from dynamo.features.s3.call import S3Call
 
-CREATING = "PutObject|PostObject|CopyObject|CreateMultipartUpload"
+CREATE_OPERATIONS = "PutObject|PostObject|CopyObject|CreateMultipartUpload"
 """Matches the operations that set the metadata of a new object."""
 
-WRITING = "(?!Get|Head|List).*"
+WRITE_OPERATIONS = "(?!Get|Head|List).*"
 
 
 def is_enabled(call: S3Call, value: str) -> bool:
     return value not in ("", "0", "false", "no", "off")
 
 
-def is_given(call: S3Call, value: str) -> bool:
+def has_value(call: S3Call, value: str) -> bool:
     return value != ""
 
 
-def always(call: S3Call, value: str) -> bool:
+def is_present(call: S3Call, value: str) -> bool:
     return True
 
 
 @attrs.frozen
-class Rejection:
+class RejectionRule:
     """Names that some operations do not implement, and cannot ignore without a wrong result."""
 
     names: str
@@ -37,7 +37,7 @@ class Rejection:
     operations: str
     """A regular expression for the AWS names of the operations."""
 
-    applies: Callable[[S3Call, str], bool] = is_given
+    applies: Callable[[S3Call, str], bool] = has_value
     """Takes the value in lower case, and returns False if it has no effect on this call."""
 
     def matches(self, name: str, operation: str) -> bool:

@@ -34,12 +34,12 @@ Versioning = Literal["", "Enabled", "Suspended"]
 SALT_MAX = (1 << 32) - 1
 """The salt that makes a version ID sort last among those with the same timestamp."""
 
-PLACE = "::place"
+POSITION_META = "::place"
 """Metadata key that preserves a null version's order when it is rewritten with a higher timestamp.
 The value holds the new and old timestamps, and is ignored on a copy with any other timestamp."""
 
-_MARK = VERSION_PREFIX.decode()
-_PLACE = re.compile(r"([0-9]{1,20}) ([0-9]{1,20})")
+_VERSION_MARK = VERSION_PREFIX.decode()
+_POSITION_FORMAT = re.compile(r"([0-9]{1,20}) ([0-9]{1,20})")
 
 
 def versioning_of(properties: BucketProperties) -> Versioning:
@@ -74,15 +74,17 @@ def null_position(null_version: Version, latest_null: int) -> int:
     )
 
 
-def with_position_kept(meta: dict[str, str], stamp: int, new_stamp: int) -> dict[str, str]:
+def preserve_position(meta: dict[str, str], stamp: int, new_stamp: int) -> dict[str, str]:
     """Return metadata that preserves a null version's position when its timestamp is raised."""
     return (
-        meta if new_stamp == stamp else {**meta, PLACE: f"{new_stamp} {_order_stamp(meta, stamp)}"}
+        meta
+        if new_stamp == stamp
+        else {**meta, POSITION_META: f"{new_stamp} {_order_stamp(meta, stamp)}"}
     )
 
 
 def _order_stamp(meta: dict[str, str], stamp: int) -> int:
-    match = _PLACE.fullmatch(meta[PLACE]) if PLACE in meta else None
+    match = _POSITION_FORMAT.fullmatch(meta[POSITION_META]) if POSITION_META in meta else None
     return min(int(match[2]), stamp) if match and int(match[1]) == stamp else stamp
 
 
@@ -155,7 +157,7 @@ class VersionOrder:
         version = next(iter(record.siblings()), None)
         if not suffix:
             self._null = version
-        elif not suffix.startswith(_MARK):
+        elif not suffix.startswith(_VERSION_MARK):
             versions += self.finish()  # Other co-located records sort after all versions.
         elif version is not None:
             version_id = suffix[1:]

@@ -33,7 +33,7 @@ MADE_BY = "::made-by"
 """Metadata key that records creation by `Copy` or `Post`. Set only in buckets with webhooks."""
 
 UPLOADED = "::uploaded"
-"""Metadata key that preserves the upload's event (`name_upload`) when a file is copied in place."""
+"""Metadata key that preserves the upload's event (`describe_upload`) when a file is copied in place."""
 
 
 class EventRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -56,17 +56,19 @@ class EventRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """The name of the webhook."""
         return self.arn.split(":")[4]
 
-    def is_for(self, event: str) -> bool:
+    def matches_event(self, event: str) -> bool:
         """Return True if the rule subscribes to this event."""
         return f"s3:{event}" in self.events or f"s3:{event.partition(':')[0]}:*" in self.events
 
-    def has_key(self, key: str) -> bool:
+    def matches_key(self, key: str) -> bool:
         """Return True if a key matches the prefix and suffix filters."""
-        return key.startswith(_readings(self.prefix)) and key.endswith(_readings(self.suffix))
+        return key.startswith(_filter_spellings(self.prefix)) and key.endswith(
+            _filter_spellings(self.suffix)
+        )
 
 
 @lru_cache(maxsize=4096)
-def _readings(text: str) -> tuple[str, str]:
+def _filter_spellings(text: str) -> tuple[str, str]:
     return text, unquote_plus(text)
 
 
@@ -111,20 +113,22 @@ class Notification(msgspec.Struct, frozen=True):
             )
 
 
-def name_event(change: Change) -> str:
+def event_name(change: Change) -> str:
     """Return the S3 event name for a change."""
     version = change.version
     if change.event == "deleted" or version is None:
         return DELETE_MARKER if version is not None and change.version_id else DELETE
-    return _name_creation(version)
+    return _creation_event_name(version)
 
 
-def name_upload(version: Version) -> str:
+def describe_upload(version: Version) -> str:
     """Return "EVENT TIME_MS" for the upload that created a version's content."""
-    return version.meta.get(UPLOADED) or f"{_name_creation(version)} {wall_ms_of(version.stamp)}"
+    return (
+        version.meta.get(UPLOADED) or f"{_creation_event_name(version)} {wall_ms_of(version.stamp)}"
+    )
 
 
-def name_hidden_event(change: Change) -> str:
+def coalesced_event_name(change: Change) -> str:
     """Return the upload event that was coalesced into this change, or "".
 
     Filesystem clients copy each new file in place to set metadata, often before the feed has
@@ -135,7 +139,7 @@ def name_hidden_event(change: Change) -> str:
     return event if time_ms.isdecimal() and int(time_ms) >= change.unread_ms else ""
 
 
-def _name_creation(version: Version) -> str:
+def _creation_event_name(version: Version) -> str:
     if operation := version.meta.get(MADE_BY):
         return f"ObjectCreated:{operation}"
     return MULTIPART if "-" in version.etag else PUT

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dynamo.features.deliveries.rules.problems import Statuses, TargetMessages, target_problems
 from dynamo.ops.problems.rules.snapshot import Problem
 
-_WORDS = TargetMessages(
+_MESSAGES = TargetMessages(
     noun="webhook",
     if_failing="Start the receiver, or correct its URL: with `dynamo webhook allow NAME URL`, or "
     "under events.webhooks.",
@@ -21,5 +21,5 @@ _WORDS = TargetMessages(
 def webhook_problems(deliveries: Statuses, now: float) -> Iterator[Problem]:
     """Yield the health problems of all webhooks. `now` is in Unix seconds."""
     return target_problems(
-        [delivery for delivery in deliveries if delivery.kind == "webhook"], now, _WORDS
+        [delivery for delivery in deliveries if delivery.kind == "webhook"], now, _MESSAGES
     )

@@ -22,9 +22,9 @@ from dynamo.features.webhooks.rules.notification import (
     EVENTS,
     EXPIRIES,
     EventRule,
-    name_event,
-    name_hidden_event,
-    name_upload,
+    coalesced_event_name,
+    describe_upload,
+    event_name,
 )
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.parts import etag_of
@@ -62,7 +62,7 @@ class SentUploads:
 
 
 def _hash_upload(bucket: str, change: Change) -> int:
-    return hash((bucket, change.key, change.version and name_upload(change.version)))
+    return hash((bucket, change.key, change.version and describe_upload(change.version)))
 
 
 class EventWriter:
@@ -71,9 +71,11 @@ class EventWriter:
     def __init__(
         self, bucket: Bucket, rules: Sequence[EventRule], sent_uploads: SentUploads
     ) -> None:
-        self._name = bucket.name
-        self._sent = sent_uploads
-        self._rules = {event: [rule for rule in rules if rule.is_for(event)] for event in EVENTS}
+        self._bucket_name = bucket.name
+        self._sent_uploads = sent_uploads
+        self._rules = {
+            event: [rule for rule in rules if rule.matches_event(event)] for event in EVENTS
+        }
         bucket_fields = {
             "name": bucket.name,
             "ownerIdentity": {"principalId": bucket.properties.owner},
@@ -87,32 +89,36 @@ class EventWriter:
         }
 
     def is_wanted(self, change: Change) -> bool:
-        return self._choose(change) is not None
+        return self._match_change(change) is not None
 
     def record_sent(self, changes: Sequence[Change]) -> None:
         """Remember delivered uploads, so that an in-place copy does not report them again."""
         for change in changes:
             if change.event == "stored" and self._find_rule(COPY, change.key) is None:
-                self._sent.add(self._name, change)
+                self._sent_uploads.add(self._bucket_name, change)
 
-    def write(self, changes: Sequence[Change]) -> bytes:
+    def encode_events(self, changes: Sequence[Change]) -> bytes:
         """Return a request body with one record per matching change, or b"" if none match."""
-        events = [(change, *match) for change in changes if (match := self._choose(change))]
+        events = [(change, *match) for change in changes if (match := self._match_change(change))]
         if not events:
             return b""
         first_change, event, _ = events[0]
         return b'{"Records":[%b],"EventName":"s3:%b","Key":%b}' % (
             b",".join([self._write_record(*record) for record in events]),
             event.encode(),
-            _encode(f"{self._name}/{first_change.key}"),
+            _encode(f"{self._bucket_name}/{first_change.key}"),
         )
 
-    def _choose(self, change: Change) -> tuple[str, str] | None:
+    def _match_change(self, change: Change) -> tuple[str, str] | None:
         """Return a change's event name and the id of the matching rule, or None."""
-        event = name_event(change)
+        event = event_name(change)
         rule_id = self._find_rule(event, change.key)
-        if rule_id is None and event == COPY and not self._sent.has(self._name, change):
-            event = name_hidden_event(change)
+        if (
+            rule_id is None
+            and event == COPY
+            and not self._sent_uploads.has(self._bucket_name, change)
+        ):
+            event = coalesced_event_name(change)
             rule_id = self._find_rule(event, change.key)
         elif rule_id is None and change.is_expired:
             event = EXPIRIES[event]
@@ -122,7 +128,7 @@ class EventWriter:
     def _find_rule(self, event: str, key: str) -> str | None:
         """Return the id of the first rule that matches an event and key."""
         for rule in self._rules.get(event, ()):
-            if rule.has_key(key):
+            if rule.matches_key(key):
                 return rule.id
         return None
 
@@ -147,7 +153,7 @@ class EventWriter:
             "" if change.author is None else change.author.key or change.author.kind
         )
         return self._templates[event, rule_id] % (
-            _write_second(seconds),
+            _format_second(seconds),
             milliseconds,
             principal,
             _encode(object_fields),
@@ -163,5 +169,5 @@ def _make_template(event: str, rule_id: str, bucket: dict[str, Any]) -> bytes:
 
 
 @lru_cache(maxsize=16)
-def _write_second(seconds: int) -> bytes:
+def _format_second(seconds: int) -> bytes:
     return datetime.fromtimestamp(seconds, UTC).replace(tzinfo=None).isoformat().encode()

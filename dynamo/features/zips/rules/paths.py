@@ -13,26 +13,26 @@ NAME_BYTES_MAX = 255
 """The file name limit of common file systems."""
 
 _STEM_BYTES = 200
-_FORBIDDEN = re.compile(
+_FORBIDDEN_CHARS = re.compile(
     r"[\\\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]"  # Backslash, control and bidi characters
     r"|(?<=\A[A-Za-z]):"  # Windows drive letter
 )
 _ONLY_DOTS = re.compile(r"[. ]*")
 _DEVICE = re.compile(r"(?i)\A(con|prn|aux|nul|conin\$|conout\$|(com|lpt)[0-9¹²³])(?= *([.:]|\Z))")
-_ENDING = re.compile(r"\.[A-Za-z0-9]{1,10}\Z")
-_CHANGED = re.compile(r"~[0-9a-f]{8}(\.[A-Za-z0-9]{1,10})?\Z")
+_EXTENSION = re.compile(r"\.[A-Za-z0-9]{1,10}\Z")
+_HASH_SUFFIX = re.compile(r"~[0-9a-f]{8}(\.[A-Za-z0-9]{1,10})?\Z")
 
 
 def safe_name(name: str, salt: str = "") -> str:
     """Return a safe file name for a key component. A non-empty `salt` forces a distinct name."""
     sanitized_name = (
-        "_" * len(name) or "_" if _ONLY_DOTS.fullmatch(name) else _FORBIDDEN.sub("_", name)
+        "_" * len(name) or "_" if _ONLY_DOTS.fullmatch(name) else _FORBIDDEN_CHARS.sub("_", name)
     )
     sanitized_name = _DEVICE.sub(r"_\1", sanitized_name)
     is_short = len(name.encode()) <= NAME_BYTES_MAX
-    if sanitized_name == name and is_short and not salt and not _CHANGED.search(name):
+    if sanitized_name == name and is_short and not salt and not _HASH_SUFFIX.search(name):
         return name
-    extension = match[0] if (match := _ENDING.search(sanitized_name)) else ""
+    extension = match[0] if (match := _EXTENSION.search(sanitized_name)) else ""
     stem = sanitized_name.removesuffix(extension).encode()[:_STEM_BYTES].decode(errors="ignore")
     digest = hashlib.sha256(f"{name}\0{salt}".encode()).hexdigest()[:8]
     return f"{stem}~{digest}{extension}"

@@ -51,20 +51,20 @@ class ZipEntry:
     offset: int
     """Offset of the local file header in the archive."""
 
-    read: int = 0
+    content_bytes: int = 0
     """Bytes passed to `pack` so far."""
 
-    _packed: int = 0
+    _packed_bytes: int = 0
     _crc: int = 0
 
     def header(self) -> bytes:
         """Return the local file header."""
         name = self.path.encode()
         is_large = self._is_large
-        extra = self._extra([0, 0] if is_large else [])
+        extra = self._extra_fields([0, 0] if is_large else [])
         size_placeholder = _MAX_32 if is_large else 0
         sizes = struct.pack("<3I2H", 0, size_placeholder, size_placeholder, len(name), len(extra))
-        return b"PK\3\4" + self._description() + sizes + name + extra
+        return b"PK\3\4" + self._common_fields() + sizes + name + extra
 
     def pack(self, piece: bytes) -> bytes:
         """Frame the next piece of content as deflate stored blocks."""
@@ -75,32 +75,34 @@ class ZipEntry:
                 blocks += struct.pack("<BHH", 0, len(block), len(block) ^ _MAX_16), block
         packed = b"".join(blocks)
         if self._is_large:
-            packed += self._padding(self.read + len(piece), self._packed + len(packed))
+            packed += self._padding(
+                self.content_bytes + len(piece), self._packed_bytes + len(packed)
+            )
         self._crc = zlib.crc32(piece, self._crc)
-        self.read += len(piece)
-        self._packed += len(packed)
+        self.content_bytes += len(piece)
+        self._packed_bytes += len(packed)
         return packed
 
     def trailer(self) -> bytes:
         """Return the final deflate block and the data descriptor."""
         if self._is_folder:
             return b""
-        self._packed += len(_LAST_BLOCK)
+        self._packed_bytes += len(_LAST_BLOCK)
         descriptor_format = "<IQQ" if self._is_large else "<III"
         return (
             _LAST_BLOCK
             + b"PK\7\x08"
-            + struct.pack(descriptor_format, self._crc, self._packed, self.size)
+            + struct.pack(descriptor_format, self._crc, self._packed_bytes, self.size)
         )
 
     def directory_record(self) -> bytes:
         """Return the entry's central directory record."""
         name = self.path.encode()
-        zip64_fields = [self.size, self._packed, self.offset]
-        extra = self._extra(zip64_fields if self._needs_zip64 else [])
+        zip64_fields = [self.size, self._packed_bytes, self.offset]
+        extra = self._extra_fields(zip64_fields if self._needs_zip64 else [])
         size, packed_size, offset = [_MAX_32] * 3 if self._needs_zip64 else zip64_fields
         mode = _FOLDER_MODE if self._is_folder else _FILE_MODE
-        prefix = struct.pack("<4sH", b"PK\1\2", _MADE_ON_UNIX) + self._description()
+        prefix = struct.pack("<4sH", b"PK\1\2", _MADE_ON_UNIX) + self._common_fields()
         sizes = struct.pack("<3I2H", self._crc, packed_size, size, len(name), len(extra))
         return prefix + sizes + struct.pack("<6x2I", mode, offset) + name + extra
 
@@ -127,12 +129,12 @@ class ZipEntry:
         return self._is_large or self.offset >= _MAX_32
 
     @property
-    def _seconds(self) -> int:
+    def _timestamp_s(self) -> int:
         return min(max(self.modified_s, _FIRST_S), _LAST_S)
 
-    def _description(self) -> bytes:
+    def _common_fields(self) -> bytes:
         """Return the fields shared by the local header and the central directory record."""
-        modified_at = datetime.fromtimestamp(self._seconds, UTC)
+        modified_at = datetime.fromtimestamp(self._timestamp_s, UTC)
         time = modified_at.hour << 11 | modified_at.minute << 5 | modified_at.second // 2
         date = (modified_at.year - 1980) << 9 | modified_at.month << 5 | modified_at.day
         flags, method = (_UTF8, _STORED) if self._is_folder else (_UTF8 | _HAS_TRAILER, _DEFLATED)
@@ -140,14 +142,14 @@ class ZipEntry:
             "<5H", _ZIP64 if self._needs_zip64 else _PLAIN, flags, method, time, date
         )
 
-    def _extra(self, zip64_values: list[int]) -> bytes:
+    def _extra_fields(self, zip64_values: list[int]) -> bytes:
         """Return the Zip64 and extended timestamp extra fields."""
         zip64 = (
             struct.pack(f"<2H{len(zip64_values)}Q", 1, 8 * len(zip64_values), *zip64_values)
             if zip64_values
             else b""
         )
-        return zip64 + struct.pack("<2sHBI", b"UT", 5, 1, self._seconds)
+        return zip64 + struct.pack("<2sHBI", b"UT", 5, 1, self._timestamp_s)
 
 
 def end_of_directory(entry_count: int, start: int, size: int) -> bytes:

@@ -21,24 +21,24 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from dynamo.errors import QuorumNotMet, StorageFull
-from dynamo.kernel.coordinator.bodies.readmission import RETRY_S, Readmission
+from dynamo.kernel.coordinator.bodies.readmission import RETRY_S, ReadmissionSchedule
 from dynamo.kernel.coordinator.bodies.send_window import GROUP_CHUNKS, SendWindow
 from dynamo.kernel.coordinator.replica_selector import ReplicaSelector
 from dynamo.kernel.interfaces import ClusterView, Replica
-from dynamo.kernel.quorum.counting import JointQuorum, fault_clause
+from dynamo.kernel.quorum.counting import JointQuorum, describe_faults
 from dynamo.kernel.quorum.hedging import overdue_after_s
 from dynamo.kernel.quorum.latency import LOOKUP_COST
-from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.quorum.poll import ScatterGather
 from dynamo.kernel.replica.transfer import (
-    ASK_MAX,
-    Fetch,
+    QUERY_DIGESTS_MAX,
+    FetchChunk,
     fetch_chunk,
     notify_with_retries,
     send_missing_chunks,
 )
 from dynamo.kernel.wire.peer_messages import ChunksDiscard, ChunksMissing
-from dynamo.runtime.memory_budget import SPARE_PART, MemoryBudget, MemoryLease, drop_frames
-from dynamo.runtime.outcomes import all_results
+from dynamo.runtime.memory_budget import SPARE_FRACTION, MemoryBudget, MemoryLease, clear_tracebacks
+from dynamo.runtime.outcomes import gather_results
 
 BUSY_BYTES = 8 * 1024 * 1024
 """A node counts as busy while other requests use at least this much of its memory budget."""
@@ -56,10 +56,10 @@ SINGLE_CHUNKS = 8
 GATHER_S = 0.1
 """Maximum seconds that a chunk waits for others to share its request."""
 
-STRAGGLE_S = 1.0
+STRAGGLER_WAIT_S = 1.0
 """Maximum seconds to wait for the remaining targets once a quorum has all chunks."""
 
-BACKLOG_WAIT_PART = 0.25
+BACKLOG_WAIT_FRACTION = 0.25
 """Extra time that an upload waits for a replica with unsent chunks, as a fraction of its
 duration."""
 
@@ -69,7 +69,7 @@ EARLY_SYNC_CHUNKS = 4
 RENEW_S = 15.0
 """Maximum seconds between renewals of an upload's chunk pins."""
 
-RECHECKED_MAX = 8192
+RECHECK_CHUNKS_MAX = 8192
 """Maximum number of chunks that a renewal checks on an idle replica."""
 
 
@@ -120,7 +120,7 @@ class _Request(NamedTuple):
     rate."""
 
 
-class ChunkFanOut(Poll[_RequestId, None]):
+class ChunkFanOut(ScatterGather[_RequestId, None]):
     """Sends an upload's chunks to `targets`, of which a quorum must store them all.
 
     The replicas pin the chunks under `upload_id`. The caller must finish with `complete` or
@@ -137,10 +137,10 @@ class ChunkFanOut(Poll[_RequestId, None]):
         budget: MemoryBudget,
         timeout: float,
     ) -> None:
-        Poll.__init__(self, clock)
-        self.upload = upload_id
+        ScatterGather.__init__(self, clock)
+        self.upload_id = upload_id
         self._view = view
-        self._needed = targets.needed
+        self._quorum = targets.needed
         self._budget = budget
         self._timeout = timeout
         self.is_complete = False
@@ -154,16 +154,16 @@ class ChunkFanOut(Poll[_RequestId, None]):
         self._request_count = self._response_count = self._chunk_count = self._held_bytes = 0
         self._group: list[_Chunk] = []
         """Chunks that are waiting for more, so that they share a request."""
-        self._gathering: IDelayedCall | None = None
-        self._dispatched: list[bytes] = []
+        self._gather_timer: IDelayedCall | None = None
+        self._dispatched_digests: list[bytes] = []
         """The digests of the chunks that have been handed to the active targets."""
-        self._shared: tuple[Sequence[bytes], Fetch] | None = None
-        self._unwanted: tuple[bytes, ...] = ()
+        self._shared_chunks: tuple[Sequence[bytes], FetchChunk] | None = None
+        self._discarded_digests: tuple[bytes, ...] = ()
         self._started_at = self._renewed_at = clock.seconds()
-        self._renewal = clock.callLater(RETRY_S, self._renew)
-        self._readmission = Readmission(view, clock)
+        self._renewal_timer = clock.callLater(RETRY_S, self._renew_pins)
+        self._readmission = ReadmissionSchedule(view, clock)
         for name in targets.names:
-            self._admit(name)
+            self._admit_target(name)
         for name in targets.absent:
             self._readmission.add_failed(name)
 
@@ -179,19 +179,19 @@ class ChunkFanOut(Poll[_RequestId, None]):
         self._chunk_count += 1
         if len(self._group) == GROUP_CHUNKS or not self._should_gather():
             self._dispatch_group()
-        elif self._gathering is None:
-            self._gathering = self.clock.callLater(GATHER_S, self._dispatch_group)
-        self._require_enough()
+        elif self._gather_timer is None:
+            self._gather_timer = self.clock.callLater(GATHER_S, self._dispatch_group)
+        self._require_quorum()
 
     async def wait_for_window(self) -> None:
         """Wait until a quorum of targets can take another chunk."""
         await self._wait_for_quorum(self._can_take_chunk)
 
-    async def share(self, digests: Sequence[bytes], source: Fetch) -> None:
+    async def share(self, digests: Sequence[bytes], source: FetchChunk) -> None:
         """Copy existing chunks from `source` to the targets that lack them, then `complete`."""
-        self._shared = (digests, source)
+        self._shared_chunks = (digests, source)
         for target in list(self._active.values()):
-            self._copy(target, digests, source)
+            self._backfill(target, digests, source)
         await self.complete()
 
     async def drain(self) -> None:
@@ -211,10 +211,10 @@ class ChunkFanOut(Poll[_RequestId, None]):
         await self._wait_for_quorum(lambda target: target.is_idle)
         active_targets = self._active.values()
         started_at = self.clock.seconds()
-        remaining_s = min(self._timeout, STRAGGLE_S)
+        remaining_s = min(self._timeout, STRAGGLER_WAIT_S)
         if any(target.backlog for target in active_targets):
             grace_s = min(
-                remaining_s, max(GATHER_S, BACKLOG_WAIT_PART * (started_at - self._started_at))
+                remaining_s, max(GATHER_S, BACKLOG_WAIT_FRACTION * (started_at - self._started_at))
             )
             await self.wait(grace_s, lambda: not any(target.backlog for target in active_targets))
             self._drop_lagging(BACKLOG_MIN)
@@ -226,7 +226,7 @@ class ChunkFanOut(Poll[_RequestId, None]):
         if self._chunk_count >= EARLY_SYNC_CHUNKS:
             # A replica syncs its staged chunks when it is asked about them. Otherwise it would only
             # start when the record arrives, after the coordinator's own sync and commit.
-            request = ChunksMissing(tuple(self._dispatched[-EARLY_SYNC_CHUNKS:]))
+            request = ChunksMissing(tuple(self._dispatched_digests[-EARLY_SYNC_CHUNKS:]))
             for target in list(active_targets):
                 notify_with_retries(target.replica, request, self.clock, 1)
 
@@ -242,7 +242,7 @@ class ChunkFanOut(Poll[_RequestId, None]):
             return may_leave and self._has_spare_memory() and not (is_backfilling or has_backlog)
 
         def find_stragglers() -> set[str]:
-            return self._select(lambda target: not target.is_idle)
+            return self._select_targets(lambda target: not target.is_idle)
 
         await self.wait(timeout_s, lambda: not find_stragglers() or can_finish_alone())
         selector = ReplicaSelector(self._view, self.clock)
@@ -262,13 +262,13 @@ class ChunkFanOut(Poll[_RequestId, None]):
 
     def discard(self, digests: Sequence[bytes]) -> None:
         """Abort the upload, and unpin its chunks on each target after its last response."""
-        self._unwanted = tuple(digests)
-        self._release(self._take_group())
+        self._discarded_digests = tuple(digests)
+        self._release_chunks(self._take_group())
         self._end_renewals()
         for name, target in self._targets.items():
-            self._drop(name, "the upload was aborted")
+            self._drop_target(name, "the upload was aborted")
             if not target.requests:
-                free_chunks(target.replica, self._unwanted, self.upload, self.clock)
+                free_chunks(target.replica, self._discarded_digests, self.upload_id, self.clock)
 
     def on_response(self, request_id: _RequestId, response: None) -> None:
         target = self._targets[request_id.target]
@@ -277,7 +277,7 @@ class ChunkFanOut(Poll[_RequestId, None]):
         if self.is_complete:
             # The target may already have the record, with chunks from another node. Nothing
             # would then release these pins.
-            unpin_args = (target.replica, request.digests, self.upload, clock)
+            unpin_args = (target.replica, request.digests, self.upload_id, clock)
             clock.callLater(self._timeout, free_chunks, *unpin_args)
         window = target.window
         window.delivered += len(request.chunks)
@@ -286,14 +286,14 @@ class ChunkFanOut(Poll[_RequestId, None]):
         self._send_backlog(target)
 
     def on_error(self, request_id: _RequestId, error: BaseException) -> None:
-        drop_frames(error)
+        clear_tracebacks(error)
         self.errors[request_id] = error
         if request_id.target in self._active and not isinstance(error, StorageFull):
             self._readmission.add_failed(request_id.target)
-        self._drop(request_id.target, str(error))
+        self._drop_target(request_id.target, str(error))
         self._end_request(request_id)
 
-    def _admit(self, name: str) -> None:
+    def _admit_target(self, name: str) -> None:
         """Make a target active, and send it the earlier chunks that it lacks."""
         replica = self._view.replica(name)
         window = SendWindow(replica.latency.round_trip.seconds)
@@ -301,27 +301,31 @@ class ChunkFanOut(Poll[_RequestId, None]):
         target.replica = replica  # A restarted member may have another address.
         self._active[name] = target
         self._faults.pop(name, None)
-        if self._dispatched:
-            self._copy(target, tuple(self._dispatched), partial(self._fetch_dispatched, name))
-        if self._shared is not None:
-            self._copy(target, *self._shared)
+        if self._dispatched_digests:
+            self._backfill(
+                target, tuple(self._dispatched_digests), partial(self._fetch_dispatched, name)
+            )
+        if self._shared_chunks is not None:
+            self._backfill(target, *self._shared_chunks)
 
-    def _copy(self, target: _Target, digests: Sequence[bytes], source: Fetch) -> None:
+    def _backfill(self, target: _Target, digests: Sequence[bytes], source: FetchChunk) -> None:
         """Start to pin chunks on a target, and to send it those that it lacks from `source`."""
 
         async def fetch(digest: bytes) -> bytes:
-            if self._unwanted:
+            if self._discarded_digests:
                 raise CancelledError  # The upload was discarded.
             self._response_count += 1  # The target has stored the previous chunk.
             return await source(digest)
 
         async def send(replica: Replica) -> None:
-            for offset in range(0, len(digests), ASK_MAX):
-                batch = digests[offset : offset + ASK_MAX]
-                await send_missing_chunks(replica, batch, fetch, self.upload, memory=self._budget)
+            for offset in range(0, len(digests), QUERY_DIGESTS_MAX):
+                batch = digests[offset : offset + QUERY_DIGESTS_MAX]
+                await send_missing_chunks(
+                    replica, batch, fetch, self.upload_id, memory=self._budget
+                )
                 self._response_count += 1
 
-        self._track(target, digests, (), Deferred.fromCoroutine(send(target.replica)))
+        self._track_request(target, digests, (), Deferred.fromCoroutine(send(target.replica)))
 
     async def _fetch_dispatched(self, receiver: str, digest: bytes) -> bytes:
         """Return a chunk from memory if it is still in flight, or else from another target."""
@@ -339,7 +343,7 @@ class ChunkFanOut(Poll[_RequestId, None]):
 
     def _has_spare_memory(self) -> bool:
         budget = self._budget
-        return not budget.streams_waiting and budget.used <= SPARE_PART * budget.limit
+        return not budget.streams_waiting and budget.used <= SPARE_FRACTION * budget.limit
 
     def _can_take_chunk(self, target: _Target) -> bool:
         window = target.window
@@ -354,12 +358,14 @@ class ChunkFanOut(Poll[_RequestId, None]):
         """Return True if the upload is long and fast enough to batch several chunks per request."""
         if self._chunk_count <= SINGLE_CHUNKS or not self._has_spare_memory():
             return False
-        return self._needed.is_met(self._select(lambda target: target.window.size > GROUP_CHUNKS))
+        return self._quorum.is_met(
+            self._select_targets(lambda target: target.window.size > GROUP_CHUNKS)
+        )
 
     def _take_group(self) -> list[_Chunk]:
-        if self._gathering is not None and self._gathering.active():
-            self._gathering.cancel()
-        group, self._group, self._gathering = self._group, [], None
+        if self._gather_timer is not None and self._gather_timer.active():
+            self._gather_timer.cancel()
+        group, self._group, self._gather_timer = self._group, [], None
         return group
 
     def _dispatch_group(self) -> None:
@@ -369,14 +375,14 @@ class ChunkFanOut(Poll[_RequestId, None]):
         targets = list(self._active.values())
         for chunk in group:
             chunk.references += len(targets)
-            self._dispatched.append(chunk.digest)
+            self._dispatched_digests.append(chunk.digest)
         for target in targets:
             target.backlog += group
         for target in targets:
             self._send_backlog(target)
         backlog_max = max((target.window.size_max for target in targets), default=0)
         self._drop_lagging(backlog_max if self._has_spare_memory() else BACKLOG_MIN)
-        self._release(group)
+        self._release_chunks(group)
 
     def _send_backlog(self, target: _Target) -> None:
         backlog = target.backlog
@@ -386,13 +392,15 @@ class ChunkFanOut(Poll[_RequestId, None]):
             # A group may overshoot a larger window, so that groups do not stay fragmented.
             limit = GROUP_CHUNKS if window.size > GROUP_CHUNKS else 1
             chunks = [backlog.popleft() for _ in range(min(len(backlog), limit))]
-            writes = [write_chunk(c.digest, c.data, self.upload, is_verified=True) for c in chunks]
+            writes = [
+                write_chunk(c.digest, c.data, self.upload_id, is_verified=True) for c in chunks
+            ]
             deferred = (
-                writes[0] if len(writes) == 1 else Deferred.fromCoroutine(all_results(writes))
+                writes[0] if len(writes) == 1 else Deferred.fromCoroutine(gather_results(writes))
             )
-            self._track(target, [chunk.digest for chunk in chunks], chunks, deferred)
+            self._track_request(target, [chunk.digest for chunk in chunks], chunks, deferred)
 
-    def _track(
+    def _track_request(
         self,
         target: _Target,
         digests: Sequence[bytes],
@@ -407,7 +415,7 @@ class ChunkFanOut(Poll[_RequestId, None]):
         )
         target.requests += 1
         window.in_flight += len(chunks)
-        self.ask(request_id, deferred)
+        self.track(request_id, deferred)
 
     def _end_request(self, request_id: _RequestId) -> None:
         target = self._targets[request_id.target]
@@ -415,13 +423,13 @@ class ChunkFanOut(Poll[_RequestId, None]):
         self._response_count += 1
         target.requests -= 1
         target.window.in_flight -= len(request.chunks)
-        if self._unwanted and not target.requests:
-            free_chunks(target.replica, self._unwanted, self.upload, self.clock)
-        self._release(request.chunks)
+        if self._discarded_digests and not target.requests:
+            free_chunks(target.replica, self._discarded_digests, self.upload_id, self.clock)
+        self._release_chunks(request.chunks)
         while target.waiters and not target.requests:
             target.waiters.pop(0).callback(None)
 
-    def _release(self, chunks: Sequence[_Chunk]) -> None:
+    def _release_chunks(self, chunks: Sequence[_Chunk]) -> None:
         for chunk in chunks:
             chunk.references -= 1
             if not chunk.references:
@@ -430,11 +438,13 @@ class ChunkFanOut(Poll[_RequestId, None]):
                 chunk.lease.free()
 
     async def _wait_for_quorum(self, is_ready: Callable[[_Target], bool]) -> None:
-        while not self._needed.is_met(self._select(is_ready)):
-            if not self._needed.is_met(self._active.keys()):
-                self._require_enough()
+        while not self._quorum.is_met(self._select_targets(is_ready)):
+            if not self._quorum.is_met(self._active.keys()):
+                self._require_quorum()
             elif not await self._wait_for_response():
-                shortfall = self._needed.shortfall(self._select(lambda target: target.is_idle))
+                shortfall = self._quorum.shortfall(
+                    self._select_targets(lambda target: target.is_idle)
+                )
                 raise QuorumNotMet("write", *shortfall, "the chunks were not stored in time")
 
     async def _wait_for_response(self) -> bool:
@@ -443,55 +453,57 @@ class ChunkFanOut(Poll[_RequestId, None]):
         await self.wait(self._timeout, lambda: self._response_count > count_before)
         return self._response_count > count_before
 
-    def _select(self, predicate: Callable[[_Target], bool]) -> set[str]:
+    def _select_targets(self, predicate: Callable[[_Target], bool]) -> set[str]:
         return {name for name, target in self._active.items() if predicate(target)}
 
     def _drop_lagging(self, backlog_max: int) -> None:
         """Stop sending to replicas with over `backlog_max` unsent chunks, if the rest form a
         quorum."""
-        lagging_names = self._select(lambda target: len(target.backlog) > backlog_max)
-        if lagging_names and self._needed.is_met(self._active.keys() - lagging_names):
+        lagging_names = self._select_targets(lambda target: len(target.backlog) > backlog_max)
+        if lagging_names and self._quorum.is_met(self._active.keys() - lagging_names):
             for name in sorted(lagging_names):
                 self._readmission.add_slow(name)
-                self._drop(name, "too slow")
+                self._drop_target(name, "too slow")
 
-    def _drop(self, name: str, reason: str) -> None:
+    def _drop_target(self, name: str, reason: str) -> None:
         if (target := self._active.pop(name, None)) is not None:
             self._faults[name] = reason
             unsent_chunks = list(target.backlog)
             target.backlog.clear()
-            self._release(unsent_chunks)
+            self._release_chunks(unsent_chunks)
 
-    def _require_enough(self) -> None:
-        if not self._needed.is_met(self._active.keys()):
-            for name in self._readmission.take(is_urgent=True):
-                self._admit(name)
-        if self._needed.is_met(self._active.keys()):
+    def _require_quorum(self) -> None:
+        if not self._quorum.is_met(self._active.keys()):
+            for name in self._readmission.take_due(is_urgent=True):
+                self._admit_target(name)
+        if self._quorum.is_met(self._active.keys()):
             return
-        reason = fault_clause(self._faults)
+        reason = describe_faults(self._faults)
         if any(isinstance(error, StorageFull) for error in self.errors.values()):
             raise StorageFull(f"Too few nodes have enough free space ({reason}).")
-        raise QuorumNotMet("write", *self._needed.shortfall(self._active.keys()), reason)
+        raise QuorumNotMet("write", *self._quorum.shortfall(self._active.keys()), reason)
 
-    def _renew(self) -> None:
+    def _renew_pins(self) -> None:
         """Readmit the targets that have recovered, and renew the pins when that is due."""
-        self._renewal = self.clock.callLater(RETRY_S, self._renew)
-        for name in self._readmission.take(is_urgent=False):
-            if self._renewal.active():  # A response may have ended the upload.
-                self._admit(name)
+        self._renewal_timer = self.clock.callLater(RETRY_S, self._renew_pins)
+        for name in self._readmission.take_due(is_urgent=False):
+            if self._renewal_timer.active():  # A response may have ended the upload.
+                self._admit_target(name)
         if self.clock.seconds() + RETRY_S < self._renewed_at + RENEW_S:
             return
         self._renewed_at = self.clock.seconds()
         for name, target in list(self._active.items()):
-            if target.is_idle and (digests := self._dispatched[-RECHECKED_MAX:]):
+            if target.is_idle and (digests := self._dispatched_digests[-RECHECK_CHUNKS_MAX:]):
                 # A restart between two chunks fails no request, but loses the pins.
-                self._copy(target, digests, partial(self._fetch_dispatched, name))
+                self._backfill(target, digests, partial(self._fetch_dispatched, name))
             else:
-                notify_with_retries(target.replica, ChunksMissing((), self.upload), self.clock, 1)
+                notify_with_retries(
+                    target.replica, ChunksMissing((), self.upload_id), self.clock, 1
+                )
 
     def _end_renewals(self) -> None:
-        if self._renewal.active():
-            self._renewal.cancel()
+        if self._renewal_timer.active():
+            self._renewal_timer.cancel()
 
 
 def free_chunks(

@@ -2,7 +2,7 @@
 
 A read for a download is *brief*: replicas leave out long lists of chunks
 (`dynamo.kernel.storage.row_summaries`). So it costs the same for a file of any size. A client
-that reads a file in small ranges needs the same names many times, so `ChunkLists` remembers them.
+that reads a file in small ranges needs the same names many times, so `ChunkListCache` remembers them.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from dynamo.kernel.quorum.poll import HedgedRequest
 from dynamo.kernel.storage.row_summaries import PAGE_CHUNKS
 from dynamo.kernel.wire.peer_messages import ChunkListRead, Read
 
-NAMES_MAX = 64 * 1024
+CACHED_DIGESTS_MAX = 64 * 1024
 """Names of chunks that are remembered. They take about 8 MB."""
 
 
-class ChunkLists:
+class ChunkListCache:
     """The pages of lists of chunks that were fetched lately. Those of a version never change.
 
     The version that was not read for the longest time is forgotten first.
@@ -35,7 +35,7 @@ class ChunkLists:
 
     def __init__(self) -> None:
         self._pages = BoundedMap[tuple[RecordId, str, bytes], list[tuple[int, int, ChunkList]]](
-            NAMES_MAX, lambda _, pages: PAGE_CHUNKS * len(pages)
+            CACHED_DIGESTS_MAX, lambda _, pages: PAGE_CHUNKS * len(pages)
         )
         """The pages of each version in order, each with its first byte and the one behind it."""
 
@@ -71,18 +71,18 @@ async def fetch_chunk_list(
     """
 
     def send(name: str) -> Deferred[ChunkList]:
-        return Deferred.fromCoroutine(_ask(replication.view.replica(name), op))
+        return Deferred.fromCoroutine(_read_chunk_list(replication.view.replica(name), op))
 
     request = HedgedRequest(send, names, 1, replication.read_timer)
     await request.start(timeout)
-    for chunks in request.answers.values():
+    for chunks in request.responses.values():
         return chunks
     if any(isinstance(error, MissingChunks) for error in request.errors.values()):
         raise MissingChunks(())
     raise QuorumNotMet("read", 0, 1, request.describe_failures())
 
 
-async def _ask(replica: Replica, op: ChunkListRead) -> ChunkList:
+async def _read_chunk_list(replica: Replica, op: ChunkListRead) -> ChunkList:
     try:
         return (await replica.call(op)).chunks
     except PeerRefused:  # An older release sends only whole records.

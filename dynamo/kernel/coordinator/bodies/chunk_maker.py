@@ -12,25 +12,25 @@ class ChunkMaker:
 
     def __init__(self, upload: Upload) -> None:
         self._encrypt = upload.encrypt
-        self._whole = blake3() if upload.describe is None else None
+        self._hasher = blake3() if upload.describe is None else None
         """Running hash of the plaintext. None if the caller supplies the ETag."""
         self._is_first = True
 
     @property
     def only_hashes_once(self) -> bool:
         """True if each chunk needs just one BLAKE3 pass, which is cheaper than a thread handoff."""
-        return self._encrypt is None and self._whole is None
+        return self._encrypt is None and self._hasher is None
 
-    def make(self, piece: bytes) -> tuple[bytes, bytes]:
+    def make_chunk(self, piece: bytes) -> tuple[bytes, bytes]:
         """Return the digest and the stored bytes of the body's next chunk."""
         is_first, self._is_first = self._is_first, False
-        if self._whole is not None:
-            self._whole.update(piece)
+        if self._hasher is not None:
+            self._hasher.update(piece)
             if is_first and self._encrypt is None:
-                return self._whole.digest(), piece
+                return self._hasher.digest(), piece
         chunk = piece if self._encrypt is None else self._encrypt(piece)
         return blake3(chunk).digest(), chunk
 
     def etag(self) -> str:
         """Return the BLAKE3 ETag of the data so far, or "" if the caller supplies the ETag."""
-        return "" if self._whole is None else self._whole.hexdigest()
+        return "" if self._hasher is None else self._hasher.hexdigest()

@@ -14,7 +14,7 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkTargets
-from dynamo.kernel.coordinator.bodies.chunk_lists import ChunkLists, fetch_chunk_list
+from dynamo.kernel.coordinator.bodies.chunk_lists import ChunkListCache, fetch_chunk_list
 from dynamo.kernel.coordinator.bodies.downloads import (
     PIECE_BYTES,
     ChunkLease,
@@ -30,7 +30,7 @@ from dynamo.kernel.coordinator.bodies.uploads import (
     StoredBody,
     StreamedBody,
 )
-from dynamo.kernel.coordinator.extension_points import Cipher, CodedFiles, offered
+from dynamo.kernel.coordinator.extension_points import Cipher, CodedFiles, require_extension
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import ReadResult, Upload, WriteResult
@@ -54,24 +54,24 @@ class FileContents:
     bodies: BodyTransfer
     cipher: Cipher | None
     coded: CodedFiles | None
-    _known_parts: PartsCache = attrs.field(factory=PartsCache)
-    _known_lists: ChunkLists = attrs.field(factory=ChunkLists)
+    _parts_cache: PartsCache = attrs.field(factory=PartsCache)
+    _chunk_list_cache: ChunkListCache = attrs.field(factory=ChunkListCache)
 
     async def receive(
         self, upload: Upload, bucket: Bucket, key: bytes, quorum: QuorumOptions, write_id: bytes
     ) -> ReceivedBody:
         """Read the body of an upload, and bring its chunks to the replicas of `key`."""
         body = upload.body
-        targets = partial(self.targets, bucket, key, quorum)
+        targets = partial(self.select_targets, bucket, key, quorum)
         if type(body) is StoredBody:
             return await self.bodies.share(body, upload, targets(), write_id)
         if type(body) is StagedBody:
-            return await self._take_staged(upload, body, bucket, targets, write_id)
+            return await self._receive_staged(upload, body, bucket, targets, write_id)
         if upload.key is not None or encrypts_by_default(bucket.properties):
-            upload = await offered(self.cipher, "encryption").protect(upload, bucket)
+            upload = await require_extension(self.cipher, "encryption").protect(upload, bucket)
         return await self.bodies.receive(upload, targets, write_id)
 
-    def targets(self, bucket: Bucket, key: bytes, quorum: QuorumOptions) -> ChunkTargets:
+    def select_targets(self, bucket: Bucket, key: bytes, quorum: QuorumOptions) -> ChunkTargets:
         """Return the nodes for the chunks of a file. Raises `QuorumNotMet` if too few are up."""
         preference_list = self.replicas.preferences.preference_list
         preference = preference_list(bucket.bucket_id, key, quorum.n, quorum.strict)
@@ -113,7 +113,7 @@ class FileContents:
                 bodies.timeout, bodies.discard, replace(received, keepers=fallbacks)
             )
 
-    async def _take_staged(
+    async def _receive_staged(
         self,
         upload: Upload,
         staged: StagedBody,
@@ -129,23 +129,27 @@ class FileContents:
         keepers = [view.replica(view.name)]
         if draft.chunk_size:
             spans = ChunkSpans(draft, ChunkList(draft.chunks, draft.sizes), 0, draft.size)
-            pieces = self._send(spans, self.bodies.source([view.name]), keepers)
+            pieces = self._stream_spans(spans, self.bodies.make_source([view.name]), keepers)
         else:
-            pieces = _at_once(draft.body)
+            pieces = _stream_inline(draft.body)
         streamed_upload = replace(upload, body=StreamedBody(pieces, draft.size))
-        streamed_upload = await offered(self.cipher, "encryption").protect(streamed_upload, bucket)
+        streamed_upload = await require_extension(self.cipher, "encryption").protect(
+            streamed_upload, bucket
+        )
         return await self.bodies.receive(streamed_upload, targets, write_id)
 
-    def stored(self, read_result: ReadResult, version: Version) -> StoredBody:
+    def stored_body(self, read_result: ReadResult, version: Version) -> StoredBody:
         """Return the chunks of a version that is not stripped, as the body of another write."""
-        origin, fragment_holders = self._origin(read_result, version)
+        origin, fragment_holders = self._find_origin(read_result, version)
         return StoredBody(
             size=version.size,
             etag=version.etag,
             chunk_size=version.chunk_size,
             chunks=version.chunks,
             sizes=version.sizes,
-            holders=tuple([keeper.name for keeper in self._keepers(read_result, fragment_holders)]),
+            holders=tuple(
+                [keeper.name for keeper in self._find_keepers(read_result, fragment_holders)]
+            ),
             origin=origin,
         )
 
@@ -164,10 +168,10 @@ class FileContents:
         sent for it. The errors of `Cipher.content_key` are possible.
         """
         if KEY_META in version.meta:
-            return self._decrypted(read_result, version, start, stop, customer_key)
-        return self._stored_bytes(read_result, version, start, stop)
+            return self._stream_decrypted(read_result, version, start, stop, customer_key)
+        return self._stream_stored(read_result, version, start, stop)
 
-    async def _decrypted(
+    async def _stream_decrypted(
         self,
         read_result: ReadResult,
         version: Version,
@@ -175,11 +179,11 @@ class FileContents:
         stop: int,
         customer_key: bytes | None,
     ) -> AsyncIterator[bytes]:
-        cipher = offered(self.cipher, "encryption")
+        cipher = require_extension(self.cipher, "encryption")
         content_key = cipher.content_key(version, customer_key)
         parts, parts_offset = await self._parts_between(read_result, version, start, stop)
         decrypt = cipher.decryptor(content_key, parts, start - parts_offset)
-        pieces = self._stored_bytes(read_result, version, start, stop)
+        pieces = self._stream_stored(read_result, version, start, stop)
         try:
             async for piece in pieces:
                 yield decrypt(piece)
@@ -201,24 +205,24 @@ class FileContents:
         if PARTS_META not in version.meta:
             return [], 0
         span = await self._find_parts(read_result, version)
-        index = self._known_parts.get(span.digest)
+        index = self._parts_cache.get(span.digest)
         if index is None:
             parts = await self._fetch_parts(read_result, version, span)
-            index = self._known_parts.add(span.digest, parts)
-        return index.between(start, stop)
+            index = self._parts_cache.add(span.digest, parts)
+        return index.parts_between(start, stop)
 
     async def _find_parts(self, read_result: ReadResult, version: Version) -> ChunkSpan:
         """Return the chunk with the list of a version's parts, which is its last."""
         chunk_list = await self.chunk_list(read_result, version, PAST_END_OFFSET, PAST_END_OFFSET)
         chunk_number = chunk_list.first + len(chunk_list.digests) - 1
-        return ChunkSpan.whole(
+        return ChunkSpan.for_chunk(
             chunk_number, chunk_list.digests[-1], list_size(version.meta[PARTS_META])
         )
 
     async def _fetch_parts(
         self, read_result: ReadResult, version: Version, span: ChunkSpan
     ) -> list[Part]:
-        origin, _ = self._origin(read_result, version)
+        origin, _ = self._find_origin(read_result, version)
         return decode_parts(await read_piece(span, origin, self.bodies.budget))
 
     async def chunk_list(
@@ -233,18 +237,20 @@ class FileContents:
         record_id = _record_id(read_result)
         # The list of parts lies behind the content, in a page that no byte of the content finds.
         may_be_cached = start < version.size
-        if may_be_cached and (chunk_list := self._known_lists.get(record_id, version, start, stop)):
+        if may_be_cached and (
+            chunk_list := self._chunk_list_cache.get(record_id, version, start, stop)
+        ):
             return chunk_list
         op = ChunkListRead(*record_id, version.id, start, stop)
         replication = self.replicas.replication
         names = replication.selector.rank(
-            [*read_result.replicas, *read_result.clocks, *self._owners(read_result)]
+            [*read_result.replicas, *read_result.clocks, *self._find_owners(read_result)]
         )
         chunk_list = await fetch_chunk_list(replication, names, op, self.bodies.timeout)
-        self._known_lists.add(record_id, version, chunk_list)
+        self._chunk_list_cache.add(record_id, version, chunk_list)
         return chunk_list
 
-    async def _stored_bytes(
+    async def _stream_stored(
         self, read_result: ReadResult, version: Version, start: int, stop: int
     ) -> AsyncGenerator[bytes, None]:
         """Yield bytes of one version as they are stored, like `stream`, but never decrypted."""
@@ -253,17 +259,17 @@ class FileContents:
             yield version.body[start:stop]
             return
         spans = ChunkSpans(version, chunk_list, start, stop)
-        origin, fragment_holders = self._origin(read_result, version)
+        origin, fragment_holders = self._find_origin(read_result, version)
         if len(spans) == 1 and stop - start <= PIECE_BYTES:
             yield await read_piece(spans[0], origin, self.bodies.budget)
             return
         async with aclosing(
-            self._send(spans, origin, self._keepers(read_result, fragment_holders))
+            self._stream_spans(spans, origin, self._find_keepers(read_result, fragment_holders))
         ) as pieces:
             async for piece in pieces:
                 yield piece
 
-    def _send(
+    def _stream_spans(
         self, spans: ChunkSpans, origin: ChunkOrigin, keepers: Sequence[Replica]
     ) -> AsyncGenerator[bytes, None]:
         """Yield the bytes of spans. The `keepers` keep their chunks until the download ends."""
@@ -272,7 +278,7 @@ class FileContents:
         lease = ChunkLease(reader_id, spans.digests, origin, keepers, bodies.clock)
         return send_spans(spans, origin, lease, bodies.budget)
 
-    def _origin(
+    def _find_origin(
         self, read_result: ReadResult, version: Version
     ) -> tuple[ChunkOrigin, Sequence[str]]:
         """Return where the chunks of a version come from, and the holders of its fragments."""
@@ -283,20 +289,20 @@ class FileContents:
         )
         # Any node may have the chunks, because it was a fallback or owned the key before the ring
         # changed. Trying this node costs no request.
-        origin = self.bodies.source(
-            [view.name, *read_result.replicas, *self._owners(read_result)], ranking
+        origin = self.bodies.make_source(
+            [view.name, *read_result.replicas, *self._find_owners(read_result)], ranking
         )
         if self.coded is not None and version.chunk_size:
             return self.coded.origin(_record_id(read_result), version, origin)
         return origin, ()
 
-    def _keepers(self, read_result: ReadResult, holders: Sequence[str]) -> list[Replica]:
+    def _find_keepers(self, read_result: ReadResult, holders: Sequence[str]) -> list[Replica]:
         """Return the nodes that have to keep the chunks: the `holders` of fragments, if any."""
         view = self.replicas.view
-        names = holders or dict.fromkeys([*read_result.replicas, *self._owners(read_result)])
+        names = holders or dict.fromkeys([*read_result.replicas, *self._find_owners(read_result)])
         return [view.replica(name) for name in names if view.is_healthy(name)]
 
-    def _owners(self, read_result: ReadResult) -> Sequence[str]:
+    def _find_owners(self, read_result: ReadResult) -> Sequence[str]:
         copies = read_result.bucket.properties.n or self.replicas.buckets.defaults.n
         preference_list = self.replicas.preferences.preference_list
         return preference_list(
@@ -313,5 +319,5 @@ def _record_id(read_result: ReadResult) -> RecordId:
     return read_result.bucket.bucket_id, key.encode()
 
 
-async def _at_once(body: bytes) -> AsyncGenerator[bytes, None]:
+async def _stream_inline(body: bytes) -> AsyncGenerator[bytes, None]:
     yield body

@@ -8,7 +8,7 @@ them before the first byte is sent. A single chunk is instead held in memory, an
 must be evicted.
 
 `ChunkSender` buffers one chunk and sends it in pieces. Under memory pressure, or if clients stall
-(`PauseWatch`), the buffer is evicted and fetched again. A stalled client thus holds only one piece.
+(`ClientStallTimer`), the buffer is evicted and fetched again. A stalled client thus holds only one piece.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from dynamo.kernel.quorum.poll import HedgedRequest
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.storage.disk.chunks import CACHED_END
 from dynamo.kernel.wire.peer_messages import ChunksKeep
-from dynamo.runtime.memory_budget import PAUSE_S, MemoryBudget, MemoryLease
+from dynamo.runtime.memory_budget import STALL_S, MemoryBudget, MemoryLease
 
-KEEP_S = 300.0
+LEASE_S = 300.0
 """The duration of a chunk lease, in seconds."""
 
 RENEW_S = 100.0
@@ -58,33 +58,33 @@ class ChunkLease:
         keepers: Sequence[Replica],
         clock: IReactorTime,
     ) -> None:
-        self._reader = reader_id
+        self._reader_id = reader_id
         self._digests = digests
         self._origin = origin
         self._pieces: Mapping[bytes, Sequence[bytes]] = {}
         self._keepers = keepers
         self._clock = clock
         self._timer: IDelayedCall | None = None
-        self._lacking: set[bytes] = set()
-        self._pending = len(keepers)
+        self._missing: set[bytes] = set()
+        self._pending_count = len(keepers)
         self._acquired: Deferred[None] = Deferred()
-        self.read = 0
+        self.sent_count = 0
 
     async def acquire(self) -> list[bytes]:
         """Pin all chunks, check the first few, and return those found missing on all nodes."""
         self._pieces = pieces = await self._origin.find_pieces(self._digests)
         if not self._keepers:
             return list(self._digests)
-        self._lacking = set(self._digests).difference(pieces).union(*pieces.values())
+        self._missing = set(self._digests).difference(pieces).union(*pieces.values())
         self._timer = self._clock.callLater(RENEW_S, self._renew)
         # The result decides whether a single chunk may be evicted from memory, so check it fully.
         checks = CHECKS_MAX // (len(self._keepers) if len(self._digests) > 1 else 1)
-        for deferred in self._send(self._digests, KEEP_S, checks):
-            deferred.addBoth(self._answered)
+        for deferred in self._send(self._digests, LEASE_S, checks):
+            deferred.addBoth(self._on_reply)
         self._acquired.addTimeout(ACQUIRE_TIMEOUT_S, self._clock, lambda result, seconds: None)
         await self._acquired
-        self._lacking |= {d for d in pieces if not self._lacking.isdisjoint(pieces[d])}
-        return [digest for digest in self._digests if digest in self._lacking]
+        self._missing |= {d for d in pieces if not self._missing.isdisjoint(pieces[d])}
+        return [digest for digest in self._digests if digest in self._missing]
 
     def release(self) -> None:
         """Unpin the chunks."""
@@ -99,23 +99,23 @@ class ChunkLease:
         self, digests: Sequence[bytes], seconds: float, checks: int = 0
     ) -> list[Deferred[Any]]:
         pieces = [piece for d, tails in self._pieces.items() if d in digests for piece in tails]
-        op = ChunksKeep(self._reader, (*digests, *pieces), seconds, checks)
+        op = ChunksKeep(self._reader_id, (*digests, *pieces), seconds, checks)
         return [keeper.call(op) for keeper in self._keepers]
 
-    def _answered(self, reply: Any) -> None:
-        self._pending -= 1
+    def _on_reply(self, reply: Any) -> None:
+        self._pending_count -= 1
         if not isinstance(reply, Failure):
-            self._lacking &= set(reply.digests)
-        if not (self._lacking and self._pending) and not self._acquired.called:
+            self._missing &= set(reply.digests)
+        if not (self._missing and self._pending_count) and not self._acquired.called:
             self._acquired.callback(None)
 
     def _renew(self) -> None:
         self._timer = self._clock.callLater(RENEW_S, self._renew)
-        for deferred in self._send(self._digests[self.read :], KEEP_S):
+        for deferred in self._send(self._digests[self.sent_count :], LEASE_S):
             deferred.addErrback(lambda _: None)
 
 
-SILENT_S = 2.0
+CHUNK_HEDGE_DELAY_S = 2.0
 """Seconds that a node may take for a chunk before another one is asked as well."""
 
 
@@ -125,7 +125,7 @@ class ChunkOrigin(Protocol):
     async def fetch(self, span: ChunkSpan) -> bytes:
         """Return the verified bytes of a span. Raises `MissingChunks`."""
 
-    async def fetch_whole(self, digest: bytes) -> bytes:
+    async def fetch_chunk(self, digest: bytes) -> bytes:
         """Return all bytes of a chunk. Raises `MissingChunks`."""
 
     async def find_pieces(self, digests: Sequence[bytes]) -> Mapping[bytes, Sequence[bytes]]:
@@ -139,10 +139,10 @@ class ChunkSource:
     _view: ClusterView
     _holders: Sequence[str]
     """The nodes that should have the chunks."""
-    _others: Sequence[str]
+    _fallbacks: Sequence[str]
     """The nodes that are tried after the healthy holders."""
-    _silence: TimeoutQueue
-    """Provides the hedging timeouts of `SILENT_S`."""
+    _hedge_timer: TimeoutQueue
+    """Provides the hedging timeouts of `CHUNK_HEDGE_DELAY_S`."""
     _timeout_s: float
     """The limit of each fetch."""
     _unresponsive: set[str] = attrs.field(factory=set)
@@ -152,31 +152,34 @@ class ChunkSource:
 
         Unresponsive nodes are tried last for later chunks.
         """
-        data = await self._ask(span.digest, span.start, span.stop)
+        data = await self._fetch_range(span.digest, span.start, span.stop)
         if len(data) != span.stop - span.start:
             raise MissingChunks((span.digest,))
         return data
 
-    async def fetch_whole(self, digest: bytes) -> bytes:
+    async def fetch_chunk(self, digest: bytes) -> bytes:
         """Return a whole chunk, verified against its digest."""
-        return await self._ask(digest, 0, CACHED_END)
+        return await self._fetch_range(digest, 0, CACHED_END)
 
     async def find_pieces(self, digests: Sequence[bytes]) -> Mapping[bytes, Sequence[bytes]]:
         """Return an empty mapping, because replicas are never split."""
         return {}
 
-    async def _ask(self, digest: bytes, start: int, stop: int) -> bytes:
+    async def _fetch_range(self, digest: bytes, start: int, stop: int) -> bytes:
         view = self._view
-        holders = ReplicaSelector(view, self._silence.clock).rank(self._holders)
-        names = [*dict.fromkeys([*holders, *self._others])]
+        holders = ReplicaSelector(view, self._hedge_timer.clock).rank(self._holders)
+        names = [*dict.fromkeys([*holders, *self._fallbacks])]
         names.sort(key=lambda name: (name in self._unresponsive, not view.is_healthy(name)))
         request = HedgedRequest(
-            lambda name: view.replica(name).read_chunk(digest, start, stop), names, 1, self._silence
+            lambda name: view.replica(name).read_chunk(digest, start, stop),
+            names,
+            1,
+            self._hedge_timer,
         )
         await request.start(self._timeout_s)
-        self._unresponsive |= request.open
-        self._unresponsive -= request.answers.keys()
-        for data in request.answers.values():
+        self._unresponsive |= request.pending
+        self._unresponsive -= request.responses.keys()
+        for data in request.responses.values():
             return data
         raise MissingChunks((digest,))
 
@@ -184,7 +187,7 @@ class ChunkSource:
 PIECE_BYTES = 256 * 1024
 """The size of each write to the client."""
 
-Keep = Callable[[], Coroutine[Any, Any, list[bytes]]]
+AcquireLease = Callable[[], Coroutine[Any, Any, list[bytes]]]
 
 
 class ChunkSender:
@@ -198,34 +201,34 @@ class ChunkSender:
         budget: MemoryBudget,
         origin: ChunkOrigin,
         span: ChunkSpan,
-        acquire_lease: Keep | None = None,
+        acquire_lease: AcquireLease | None = None,
     ) -> None:
         self._budget = budget
         self._origin = origin
         self._span = span
         self.size = span.stop - span.start
-        self._keep = acquire_lease
-        self._is_kept = acquire_lease is None
+        self._acquire_lease = acquire_lease
+        self._is_leased = acquire_lease is None
         self._memory: MemoryLease | None = None
-        self._fetching: Deferred[bytes] | None = None
+        self._pending_fetch: Deferred[bytes] | None = None
         self._data: bytes | None = None
 
-    def fetch_ahead(self) -> None:
+    def prefetch(self) -> None:
         """Prefetch the chunk if memory is available without waiting."""
         self._memory = self._budget.try_take(self.size)
         if self._memory is not None:
-            self._fetching = self._fetch()
+            self._pending_fetch = self._fetch()
             self._budget.lend(self._evict)
 
     async def read(self, start: int, stop: int) -> bytes:
         """Return some bytes of the span. Raises `Overloaded` if memory is short."""
         self._budget.recall(self._evict)
         if self._data is None:
-            if self._fetching is None:
+            if self._pending_fetch is None:
                 self._memory = await self._budget.take(self.size)
-                self._fetching = self._fetch()
-            self._data = await self._fetching
-            self._fetching = None
+                self._pending_fetch = self._fetch()
+            self._data = await self._pending_fetch
+            self._pending_fetch = None
         piece = self._data[start:stop]
         self._budget.lend(self._evict)
         return piece
@@ -233,7 +236,7 @@ class ChunkSender:
     def _fetch(self) -> Deferred[bytes]:
         return Deferred.fromCoroutine(self._origin.fetch(self._span))
 
-    def drop(self) -> bool:
+    def try_evict(self) -> bool:
         """Try to evict the buffer. Return False if the chunk is not leased yet."""
         self._evict()
         return self._memory is None
@@ -243,20 +246,20 @@ class ChunkSender:
 
         The memory budget repeats the call while it needs memory.
         """
-        acquire_lease, self._keep = self._keep, None
-        if self._is_kept or self._memory is None:
+        acquire_lease, self._acquire_lease = self._acquire_lease, None
+        if self._is_leased or self._memory is None:
             self.release_memory()
         elif acquire_lease is not None:
-            Deferred.fromCoroutine(acquire_lease()).addCallback(self._asked)
+            Deferred.fromCoroutine(acquire_lease()).addCallback(self._on_lease_acquired)
 
-    def _asked(self, missing_digests: list[bytes]) -> None:
-        self._is_kept = not missing_digests
+    def _on_lease_acquired(self, missing_digests: list[bytes]) -> None:
+        self._is_leased = not missing_digests
 
     def release_memory(self) -> None:
         """Drop the chunk from memory. A later `read` fetches it again."""
         self._budget.recall(self._evict)
         self._data = None
-        pending_fetch, self._fetching = self._fetching, None
+        pending_fetch, self._pending_fetch = self._pending_fetch, None
         if pending_fetch is not None:
             pending_fetch.addErrback(lambda _: None)
             pending_fetch.cancel()
@@ -265,7 +268,7 @@ class ChunkSender:
             memory.free()
 
 
-class PauseWatch:
+class ClientStallTimer:
     """Evicts a download's buffers while its client is stalled.
 
     The timeout quadruples after each eviction, so that slow clients cause few repeated fetches.
@@ -273,23 +276,23 @@ class PauseWatch:
 
     def __init__(self, budget: MemoryBudget) -> None:
         self._budget = budget
-        self._timeout_s = PAUSE_S
+        self._timeout_s = STALL_S
         self._chunks: tuple[ChunkSender, ...] = ()
 
     def begin(self, piece: bytes, *chunks: ChunkSender) -> bytes:
         """Start the stall timer, and return `piece`."""
         self._chunks = chunks
-        self._budget.watch(self._paused, self._timeout_s)
+        self._budget.watch(self._on_stall, self._timeout_s)
         return piece
 
     def end(self) -> None:
         """Stop the stall timer."""
-        self._budget.unwatch(self._paused)
+        self._budget.unwatch(self._on_stall)
 
-    def _paused(self) -> bool:
-        unleased_chunks = [chunk for chunk in self._chunks if not chunk.drop()]
+    def _on_stall(self) -> bool:
+        unleased_chunks = [chunk for chunk in self._chunks if not chunk.try_evict()]
         if unleased_chunks:
-            self._budget.watch(self._paused)
+            self._budget.watch(self._on_stall)
         else:
             self._timeout_s *= 4
         return not unleased_chunks
@@ -309,7 +312,7 @@ async def send_spans(
 ) -> AsyncGenerator[bytes, None]:
     """Yield the bytes of the spans in pieces, acquiring and releasing `lease`."""
     count = len(spans)
-    stall_timer = PauseWatch(budget)
+    stall_timer = ClientStallTimer(budget)
     if not count:
         return
     chunk = next_chunk = ChunkSender(
@@ -317,17 +320,17 @@ async def send_spans(
     )
     try:
         if count > 1:
-            next_chunk.fetch_ahead()
+            next_chunk.prefetch()
             # Fetch a chunk that was reported missing now, so that the client gets an error instead
             # of a truncated body.
             for digest in (await lease.acquire())[:1]:
                 await origin.fetch(spans[spans.digests.index(digest)])
         for index in range(count):
-            lease.read = index
+            lease.sent_count = index
             chunk = next_chunk
             if index + 1 < count:
                 next_chunk = ChunkSender(budget, origin, spans[index + 1])
-                next_chunk.fetch_ahead()
+                next_chunk.prefetch()
             for offset in range(0, chunk.size, PIECE_BYTES):
                 piece = await chunk.read(offset, offset + PIECE_BYTES)
                 if offset + PIECE_BYTES >= chunk.size:

@@ -24,7 +24,7 @@ class PartsIndex:
         self.parts = parts
         self._starts = [*accumulate((part.size for part in parts[:-1]), initial=0)]
 
-    def between(self, start: int, stop: int) -> tuple[list[Part], int]:
+    def parts_between(self, start: int, stop: int) -> tuple[list[Part], int]:
         """Return the parts with the bytes from `start` up to `stop`, and where the first begins."""
         first_index = bisect_right(self._starts, start) - 1
         return self.parts[

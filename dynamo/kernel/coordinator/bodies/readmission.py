@@ -18,7 +18,7 @@ ATTEMPTS_MAX = 16
 
 
 @attrs.define(eq=False)
-class Readmission:
+class ReadmissionSchedule:
     """The replicas that one upload has left behind."""
 
     view: ClusterView
@@ -34,7 +34,7 @@ class Readmission:
         """Note a replica that cannot keep up. It rejoins only if the quorum needs it."""
         self._due_at[name] = inf
 
-    def take(self, *, is_urgent: bool) -> list[str]:
+    def take_due(self, *, is_urgent: bool) -> list[str]:
         """Remove and return the replicas that rejoin now. `is_urgent` means that the upload would
         fail without them."""
         now = self.clock.seconds()

@@ -22,7 +22,7 @@ from dynamo.errors import NotReady, StorageFault, StorageFull, TooLarge
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkFanOut, ChunkTargets, free_chunks
 from dynamo.kernel.coordinator.bodies.chunk_maker import ChunkMaker
 from dynamo.kernel.coordinator.bodies.downloads import (
-    SILENT_S,
+    CHUNK_HEDGE_DELAY_S,
     ChunkLease,
     ChunkOrigin,
     ChunkSource,
@@ -36,7 +36,7 @@ from dynamo.kernel.quorum.counting import JointQuorum
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.wire import peer_messages
 from dynamo.runtime.memory_budget import MemoryBudget
-from dynamo.runtime.worker_threads import LARGE_BYTES, Run, run_here
+from dynamo.runtime.worker_threads import LARGE_BYTES, Executor, run_inline
 
 INLINE_MAX = 64 * 1024
 """Maximum size of a body that is stored inline in its record."""
@@ -55,7 +55,7 @@ class ReceivedBody(msgspec.Struct, frozen=True):
 
     draft: Version
     keepers: Sequence[str] = ()
-    upload: bytes = b""
+    upload_id: bytes = b""
     """The upload id under which the chunks are pinned
     (`dynamo.kernel.storage.records.chunk_pins`)."""
     transfer: ChunkFanOut | None = None
@@ -115,18 +115,18 @@ class StreamedBody:
 
     pieces: AsyncIterator[bytes]
     length: int | None
-    _held: bytes = b""
+    _buffer: bytes = b""
 
     async def read(self, size: int) -> bytes:
         """Return the next `size` bytes, fewer at the end."""
-        pieces = [self._held[:size]]
-        remaining_bytes = size - len(self._held[:size])
-        self._held = self._held[size:]
+        pieces = [self._buffer[:size]]
+        remaining_bytes = size - len(self._buffer[:size])
+        self._buffer = self._buffer[size:]
         # With a default, `anext` of Python 3.11 fails if an awaited Deferred fires with a tuple.
         with suppress(StopAsyncIteration):
             while remaining_bytes and (piece := await anext(self.pieces)):
                 pieces.append(piece[:remaining_bytes])
-                self._held = piece[remaining_bytes:]
+                self._buffer = piece[remaining_bytes:]
                 remaining_bytes -= len(piece[:remaining_bytes])
         return b"".join(pieces)
 
@@ -144,15 +144,15 @@ class BodyTransfer:
     timeout: float
     """Seconds to wait for targets that store chunks."""
     budget: MemoryBudget
-    in_thread: Run = run_here
+    in_thread: Executor = run_inline
     """Runs the encryption and hashing of large chunks outside the reactor thread."""
     inline_max: int = INLINE_MAX
     chunk_bytes: int = attrs.field(factory=lambda: CHUNK_BYTES)
     """The chunk size. The simulator lowers it, so that small files have many chunks."""
-    _silence: TimeoutQueue = attrs.field(init=False)
+    _hedge_timer: TimeoutQueue = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._silence = TimeoutQueue(self.clock, SILENT_S)
+        self._hedge_timer = TimeoutQueue(self.clock, CHUNK_HEDGE_DELAY_S)
 
     async def receive(
         self, upload: Upload, targets: Callable[[], ChunkTargets], write_id: bytes
@@ -170,16 +170,16 @@ class BodyTransfer:
             targets()
         head = await upload.body.read(self.inline_max + 1)
         if len(head) > self.inline_max or (head and upload.in_chunks):
-            return await self._take_chunks(upload, head, targets(), write_id)
+            return await self._receive_chunks(upload, head, targets(), write_id)
         etag = blake3(head).hexdigest() if upload.describe is None else ""
         body = head if upload.encrypt is None else upload.encrypt(head)
-        return ReceivedBody(_draft(upload, write_id, len(head), etag, body=body))
+        return ReceivedBody(_make_draft(upload, write_id, len(head), etag, body=body))
 
-    async def _take_chunks(
+    async def _receive_chunks(
         self, upload: Upload, head: bytes, targets: ChunkTargets, write_id: bytes
     ) -> ReceivedBody:
         """Split a body into chunks and replicate them. `head` holds the bytes already read."""
-        fan_out = self._fan_out(targets, write_id)
+        fan_out = self._make_fan_out(targets, write_id)
         maker = ChunkMaker(upload)
         digests: list[bytes] = []
         size = 0
@@ -192,8 +192,8 @@ class BodyTransfer:
                 lease = self.budget.hold(len(piece))
                 try:
                     is_cheap = maker.only_hashes_once or len(piece) < LARGE_BYTES
-                    run = run_here if is_cheap else self.in_thread
-                    digest, piece = await run(partial(maker.make, piece))
+                    run = run_inline if is_cheap else self.in_thread
+                    digest, piece = await run(partial(maker.make_chunk, piece))
                 except BaseException:
                     lease.free()
                     raise
@@ -204,13 +204,13 @@ class BodyTransfer:
                 piece = await upload.body.read(self.chunk_bytes)
             await fan_out.drain()
             chunk_fields = {"chunk_size": self.chunk_bytes, "chunks": tuple(digests)}
-            draft = _draft(upload, write_id, size, maker.etag(), **chunk_fields)
+            draft = _make_draft(upload, write_id, size, maker.etag(), **chunk_fields)
         except BaseException:
             fan_out.discard(digests)
             raise
-        return ReceivedBody(draft, fan_out.names, fan_out.upload, fan_out)
+        return ReceivedBody(draft, fan_out.names, fan_out.upload_id, fan_out)
 
-    def _fan_out(self, targets: ChunkTargets, write_id: bytes) -> ChunkFanOut:
+    def _make_fan_out(self, targets: ChunkTargets, write_id: bytes) -> ChunkFanOut:
         """Return a chunk fan-out to `targets` with a new upload id."""
         upload_id = write_id + self.rng.randbytes(ATTEMPT_BYTES)
         return ChunkFanOut(upload_id, self.view, targets, self.clock, self.budget, self.timeout)
@@ -242,13 +242,17 @@ class BodyTransfer:
         local_replica = self.view.replica(local_name)
         is_target = local_name in names
         peers = [name for name in names if name != local_name]
-        fan_out = self._fan_out(ChunkTargets(peers, needed.without(local_name), absent), write_id)
+        fan_out = self._make_fan_out(
+            ChunkTargets(peers, needed.without(local_name), absent), write_id
+        )
         received = ReceivedBody(
-            msgspec.structs.replace(draft, write=write_id), names, fan_out.upload
+            msgspec.structs.replace(draft, write=write_id), names, fan_out.upload_id
         )
         try:
             if is_target and draft.chunks:
-                await local_replica.call(peer_messages.ChunksMissing(draft.chunks, fan_out.upload))
+                await local_replica.call(
+                    peer_messages.ChunksMissing(draft.chunks, fan_out.upload_id)
+                )
             for digest in draft.chunks:
                 lease = await self.budget.take(self.chunk_bytes)
                 try:
@@ -274,7 +278,9 @@ class BodyTransfer:
             received.transfer.discard(received.draft.chunks)
             return
         for name in received.keepers if received.draft.chunks else ():
-            free_chunks(self.view.replica(name), received.draft.chunks, received.upload, self.clock)
+            free_chunks(
+                self.view.replica(name), received.draft.chunks, received.upload_id, self.clock
+            )
 
     async def share(
         self, body: StoredBody, upload: Upload, targets: ChunkTargets, write_id: bytes
@@ -287,10 +293,10 @@ class BodyTransfer:
         if len(body.chunks) > CHUNKS_MAX:
             raise TooLarge("object", FILE_BYTES_MAX)
         holders = [self.view.replica(name) for name in body.holders]
-        source = body.origin or self.source(body.holders)
-        fan_out = self._fan_out(targets, write_id)
+        source = body.origin or self.make_source(body.holders)
+        fan_out = self._make_fan_out(targets, write_id)
         existing_chunks = body.chunks[:-1] if body.last_chunk else body.chunks
-        lease = ChunkLease(fan_out.upload.hex(), existing_chunks, source, holders, self.clock)
+        lease = ChunkLease(fan_out.upload_id.hex(), existing_chunks, source, holders, self.clock)
         is_leased = False
 
         async def fetch(digest: bytes) -> bytes:
@@ -298,7 +304,7 @@ class BodyTransfer:
             if not is_leased:  # The source file may be deleted during the copy.
                 is_leased = True
                 await lease.acquire()
-            return await source.fetch_whole(digest)
+            return await source.fetch_chunk(digest)
 
         try:
             if last_chunk := body.last_chunk:
@@ -311,12 +317,12 @@ class BodyTransfer:
             is_leased = True  # Lagging targets must not acquire the lease after its release.
             lease.release()
         chunk_fields = {"chunk_size": body.chunk_size, "chunks": body.chunks, "sizes": body.sizes}
-        draft = _draft(upload, write_id, body.size, body.etag, **chunk_fields)
-        return ReceivedBody(draft, fan_out.names, fan_out.upload)
+        draft = _make_draft(upload, write_id, body.size, body.etag, **chunk_fields)
+        return ReceivedBody(draft, fan_out.names, fan_out.upload_id)
 
-    def source(self, holders: Sequence[str], fallbacks: Sequence[str] = ()) -> ChunkSource:
+    def make_source(self, holders: Sequence[str], fallbacks: Sequence[str] = ()) -> ChunkSource:
         """Return a chunk source that tries the best of `holders` first, and `fallbacks` last."""
-        return ChunkSource(self.view, holders, fallbacks, self._silence, self.timeout)
+        return ChunkSource(self.view, holders, fallbacks, self._hedge_timer, self.timeout)
 
 
 def _staging_error(fault: StorageFault) -> NotReady:
@@ -327,7 +333,9 @@ def _staging_error(fault: StorageFault) -> NotReady:
     )
 
 
-def _draft(upload: Upload, write_id: bytes, size: int, etag: str, **content_fields: Any) -> Version:
+def _make_draft(
+    upload: Upload, write_id: bytes, size: int, etag: str, **content_fields: Any
+) -> Version:
     """Build the new version for an upload. `content_fields` holds its inline body or chunks."""
     meta = dict(upload.meta)
     if upload.describe is not None:

@@ -28,14 +28,14 @@ CLAIM_TIMEOUT_S = 0.3
 """Timeout after which the lease is requested from the next node."""
 CLAIM_S = 2.0
 """Duration of a lease on a bucket's next change."""
-PAUSE_S = (0.01, 0.2)
+BACKOFF_S = (0.01, 0.2)
 """Range of the random delay before a conflicting update is retried."""
 CHANGE_PREFIX = ENTRY_PREFIX + "turn/"
 """Prefix of the lease name for a bucket's next change. It collides with no bucket."""
 STAMP_CLASSES = 1024
 """Ballots modulo this number identify the proposing member, which makes them unique."""
 
-Derive = Callable[[Bucket, int], Awaitable[Bucket]]
+DeriveState = Callable[[Bucket, int], Awaitable[Bucket]]
 """Computes new bucket metadata from the current state and a timestamp. It may raise, and may be
 called repeatedly."""
 
@@ -50,11 +50,15 @@ class BucketBallots:
     stamps: StampClock
     rng: Random
     _claims: Claims = attrs.field(factory=lambda: Claims(CLAIM_S))
-    _last: dict[str, int] = attrs.field(factory=dict)
+    _last_ballots: dict[str, int] = attrs.field(factory=dict)
     """The last ballot issued for each bucket whose timestamps exceed the clock skew limit."""
 
     async def change(
-        self, bucket: Bucket, derive: Derive, deadline: float, read: Callable[[], Awaitable[Bucket]]
+        self,
+        bucket: Bucket,
+        derive: DeriveState,
+        deadline: float,
+        read: Callable[[], Awaitable[Bucket]],
     ) -> Bucket:
         """Apply `derive` to a bucket atomically, starting from `bucket`, and return the new state.
 
@@ -68,29 +72,29 @@ class BucketBallots:
         async def next_state(state: Bucket, stamp: int) -> Bucket:
             if not state.exists or state.generation != original.generation:
                 raise NoSuchBucket(original.name)
-            candidate = await self.register.fit(state, await derive(state, stamp))
+            candidate = await self.register.fit_to_members(state, await derive(state, stamp))
             # Rewrite the parts that an earlier attempt sent, which a higher ballot may still undo.
             return candidate.restamp(sent_parts, stamp)
 
         while True:
-            stamp = self._stamp(bucket)
+            stamp = self._next_ballot(bucket)
             request_id = request_id or f"{self.view.name}/{stamp}"
             new_state = await next_state(bucket, stamp)
-            if new_state.is_like(bucket):
+            if new_state.has_same_metadata(bucket):
                 # No change, but an earlier request may have reached only some members.
                 await self.register.publish(new_state, deadline)
                 return new_state
             claim = BucketClaim(CHANGE_PREFIX + bucket.name, bucket.revision, request_id)
             if await self.claim(bucket.name, claim) is not None:
-                ballot = await self.register.fit(bucket, bucket.with_ballot(stamp))
-                base_state = await self.register.spread(ballot, deadline)
+                ballot = await self.register.fit_to_members(bucket, bucket.with_ballot(stamp))
+                base_state = await self.register.replicate(ballot, deadline)
                 if base_state.last_ballot <= stamp:
                     new_state = await next_state(base_state, stamp)
                     merged_state = await self.register.publish(new_state, deadline)
                     if not merged_state.has_overtaken(new_state, stamp):
                         return new_state
                     sent_parts = new_state.parts_of(stamp)
-            await self._pause(bucket.name, deadline, is_sent=bool(sent_parts))
+            await self._back_off(bucket.name, deadline, is_sent=bool(sent_parts))
             bucket = await read()
 
     async def claim(self, name: str, op: BucketClaim) -> str | None:
@@ -121,23 +125,23 @@ class BucketBallots:
         )
         return BucketClaimReply(self.view.name, bucket, is_granted)
 
-    def _stamp(self, bucket: Bucket) -> int:
+    def _next_ballot(self, bucket: Bucket) -> int:
         """Return a unique ballot above every ballot in the given bucket metadata."""
-        last_ballot = max(bucket.last_ballot, self._last.pop(bucket.name, 0))
+        last_ballot = max(bucket.last_ballot, self._last_ballots.pop(bucket.name, 0))
         min_stamp = self.stamps.tick(after=last_ballot)
         member_index = sum(member.name < self.view.name for member in self.view.members())
         stamp = min_stamp + (member_index - min_stamp) % STAMP_CLASSES
         self.stamps.observe(stamp)
         if stamp > self.stamps.hybrid.last:
-            self._last[bucket.name] = stamp
+            self._last_ballots[bucket.name] = stamp
         return stamp
 
-    async def _pause(self, name: str, deadline: float, *, is_sent: bool) -> None:
+    async def _back_off(self, name: str, deadline: float, *, is_sent: bool) -> None:
         """Back off after a conflict. Raise `NotReady` if no time is left for another ballot."""
-        if self.clock.seconds() + 2 * PAUSE_S[1] >= deadline:
+        if self.clock.seconds() + 2 * BACKOFF_S[1] >= deadline:
             outcome = "may still take effect" if is_sent else "was not made"
             raise NotReady(
                 f"Other requests kept changing the bucket {name!r}, so this change {outcome}. Try "
                 "again."
             )
-        await deferLater(self.clock, self.rng.uniform(*PAUSE_S))  # type: ignore[arg-type]
+        await deferLater(self.clock, self.rng.uniform(*BACKOFF_S))  # type: ignore[arg-type]

@@ -22,18 +22,18 @@ from dynamo.errors import (
     BadRequest,
     BucketExists,
     NoSuchBucket,
-    NotOffered,
     NotReady,
     QuorumNotMet,
+    UnsupportedFeature,
 )
-from dynamo.kernel.coordinator.buckets.bucket_ballots import BucketBallots, Derive
+from dynamo.kernel.coordinator.buckets.bucket_ballots import BucketBallots, DeriveState
 from dynamo.kernel.coordinator.buckets.bucket_consensus import BucketConsensus
 from dynamo.kernel.coordinator.buckets.bucket_register import RETRY_S, BucketRegister
 from dynamo.kernel.coordinator.client_disconnects import never_disconnects, require_client
 from dynamo.kernel.coordinator.older_members import OlderMembers
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.coordinator.requests import Attempt, report_replaced
-from dynamo.kernel.events import Tell, bucket_deleted, bucket_made, bucket_purged, discard_notice
+from dynamo.kernel.events import Notify, bucket_deleted, bucket_made, bucket_purged, discard_notice
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model import retention
@@ -73,8 +73,8 @@ class BucketCoordinator:
     defaults: Defaults
     limits: BucketLimits
     rng: Random
-    tell: Tell = discard_notice
-    older: OlderMembers | None = None
+    notify: Notify = discard_notice
+    older_members: OlderMembers | None = None
     grace_s: float = 0.0
     """Seconds for which a deleted bucket is retained."""
     consensus: BucketConsensus = attrs.field(init=False)
@@ -87,21 +87,21 @@ class BucketCoordinator:
             self.table,
             self.clock,
             self.stamps,
-            self.older,
+            self.older_members,
         )
         self.consensus = BucketConsensus(self.register, self.rng)
         self.ballots = BucketBallots(self.view, self.register, self.clock, self.stamps, self.rng)
 
     def handlers(self) -> dict[type[AnyRequest], Handler]:
         """Return the peer request handlers, for `LocalReplica.handlers`."""
-        return {BucketClaim: self.ballots.grant, BucketForward: self.register.pass_on}
+        return {BucketClaim: self.ballots.grant, BucketForward: self.register.forward}
 
     async def find(self, name: str) -> Bucket:
         """Look up a bucket. Raises `NoSuchBucket` only if a majority agrees, else
         `QuorumNotMet`."""
         bucket = self.table.get(name)
         if not bucket.exists:
-            bucket = await self.register.latest(name, self._deadline())
+            bucket = await self.register.read_latest(name, self._make_deadline())
         elif self.view.may_be_stale():
             # The bucket may have been deleted and recreated. Without a majority, use the local
             # state, as any partitioned node does.
@@ -116,30 +116,30 @@ class BucketCoordinator:
             raise NoSuchBucket(name)
         return bucket
 
-    def require_kept(self, bucket: Bucket) -> None:
+    def require_not_deleted(self, bucket: Bucket) -> None:
         """Raise `NoSuchBucket` if the local table shows that this bucket has since been deleted."""
         if self.table.get(bucket.name).deleted_generations >= bucket.generation:
             raise NoSuchBucket(bucket.name)
 
     def require_version(self, version: int, message_start: str) -> None:
-        """Raise `NotOffered` unless all members support protocol `version`.
+        """Raise `UnsupportedFeature` unless all members support protocol `version`.
 
         `message_start` begins the error message, as in "Mirrors need release 0.3".
         """
         if older_members := self.view.protocol.members_before(version):
             hosts = ", ".join(hosts_of(older_members))
-            raise NotOffered(f"{message_start} or later on all nodes. Upgrade {hosts}.")
+            raise UnsupportedFeature(f"{message_start} or later on all nodes. Upgrade {hosts}.")
 
-    async def latest(self, name: str) -> Bucket:
+    async def read_latest(self, name: str) -> Bucket:
         """Read a bucket's metadata from a majority, even if it is deleted. Raises
         `QuorumNotMet`."""
-        return await self.register.latest(name, self._deadline())
+        return await self.register.read_latest(name, self._make_deadline())
 
     async def list_all(self) -> list[Bucket]:
         """Return the existing buckets in the local table, sorted by name."""
         if self.view.may_be_stale():
             await self.catch_up()
-        names = {*(bucket.name for bucket in self.table.live.values()), *self.table.unstored}
+        names = {*(bucket.name for bucket in self.table.live.values()), *self.table.uncommitted}
         buckets = map(self.table.get, sorted(names))
         return [bucket for bucket in buckets if bucket.exists and not bucket.is_entry]
 
@@ -147,9 +147,9 @@ class BucketCoordinator:
         """Refresh stale metadata from the other members. Raise `NotReady` if that fails."""
         await self.view.catch_up()
         if not self.view.joined:
-            raise NotReady(self.view.why_not_joined())
+            raise NotReady(self.view.not_joined_reason())
 
-    async def make(
+    async def create_or_update(
         self,
         name: str,
         properties: BucketProperties,
@@ -166,9 +166,9 @@ class BucketCoordinator:
         a new bucket. Raises `BucketExists`, `ClientLeft`, `TooManyBuckets`, `SettingsFull`,
         `QuorumNotMet`, and `Replaced` for a retry whose bucket has since been deleted.
         """
-        deadline = self._deadline()
+        deadline = self._make_deadline()
         while True:
-            bucket = await self._latest(name, deadline, client_left)
+            bucket = await self._read_for_change(name, deadline, client_left)
             if (applied_stamp := earlier_stamp(bucket, attempt)) is not None:
                 if not bucket.exists:
                     report_replaced(attempt)
@@ -178,22 +178,24 @@ class BucketCoordinator:
                     raise BucketExists(name)
                 with suppress(NoSuchBucket):
                     edit = edit or (lambda _: properties)
-                    updated_bucket = await self._change(
+                    updated_bucket = await self._change_properties(
                         bucket, edit, attempt, deadline, client_left
                     )
                     return BucketClaimReply(self.view.name, updated_bucket, False)
                 continue  # The bucket was deleted meanwhile.
             require_generation(bucket)
-            stamp = self._stamp(bucket)
+            stamp = self._next_stamp(bucket)
             may_have_rivals = not bucket.is_entry or name.startswith(CONTESTED)
-            intent = bucket.intend(stamp) if may_have_rivals else bucket
+            intent = bucket.with_intent(stamp) if may_have_rivals else bucket
             # Use the hybrid clock, because the local wall clock may be behind.
             date_ms = wall_ms_of(stamp) if created_ms is None else created_ms
-            new_state = _remember(intent.create(stamp, date_ms, properties), attempt, stamp)
+            new_state = _record_attempt(intent.create(stamp, date_ms, properties), attempt, stamp)
             self._check_limits(bucket, new_state)
             claim = BucketClaim(name, new_state.generation, f"{self.view.name}/{stamp}")
             node = await self.ballots.claim(name, claim)
-            if node is not None and (not may_have_rivals or await self._announce(intent, deadline)):
+            if node is not None and (
+                not may_have_rivals or await self._announce_intent(intent, deadline)
+            ):
                 # Some members may now store this state. A retry with another state could create the
                 # bucket twice, so this request tries no other.
                 if (
@@ -201,7 +203,7 @@ class BucketCoordinator:
                 ) is None:
                     continue
                 if not new_state.is_entry:
-                    self.tell(bucket_made(name, self.view.name))
+                    self.notify(bucket_made(name, self.view.name))
                 return BucketClaimReply(node, created_bucket, True)
             # Another request was faster. Wait until it has made the bucket, or has failed.
             await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
@@ -211,11 +213,11 @@ class BucketCoordinator:
 
         Raises `NoSuchBucket` if the entry does not exist, and `QuorumNotMet`.
         """
-        deadline = self._deadline()
-        bucket = await self._latest(name, deadline, never_disconnects)
+        deadline = self._make_deadline()
+        bucket = await self._read_for_change(name, deadline, never_disconnects)
         if not bucket.exists:
             raise NoSuchBucket(name)
-        await self._change(
+        await self._change_properties(
             bucket,
             lambda properties: BucketProperties(entry=edit(properties.entry)),
             None,
@@ -236,8 +238,8 @@ class BucketCoordinator:
         `edit` maps the current properties to new texts by name ("" deletes), and may raise. Also
         raises `NoSuchBucket`, `TooLarge`, `SettingsFull`, `QuorumNotMet` and `ClientLeft`.
         """
-        deadline = self._deadline()
-        bucket = await self._latest(name, deadline, client_left)
+        deadline = self._make_deadline()
+        bucket = await self._read_for_change(name, deadline, client_left)
         if not bucket.exists:
             raise NoSuchBucket(name)
         if earlier_stamp(bucket, attempt) is not None:
@@ -251,7 +253,7 @@ class BucketCoordinator:
             check_configuration_size(properties)
             # Only the documents get the new stamp. So a node of an earlier release, which has no
             # ballot, can change other properties at the same time.
-            new_state = _remember(state.change(state.stamp, properties), attempt, stamp)
+            new_state = _record_attempt(state.change(state.stamp, properties), attempt, stamp)
             if CLOSING not in texts:  # Deleting a bucket must work even at the limit.
                 self._check_limits(state, new_state)
             return new_state
@@ -272,8 +274,8 @@ class BucketCoordinator:
         `require` checks the current state and may raise. Also raises `ClientLeft`, `NoSuchBucket`,
         `QuorumNotMet`, and `Replaced` for a retry whose bucket has since been recreated.
         """
-        deadline = self._deadline()
-        bucket = await self._latest(name, deadline, client_left)
+        deadline = self._make_deadline()
+        bucket = await self._read_for_change(name, deadline, client_left)
         if (applied_stamp := earlier_stamp(bucket, attempt)) is not None:
             if bucket.exists:
                 report_replaced(attempt)
@@ -281,21 +283,21 @@ class BucketCoordinator:
         if not bucket.exists:
             raise NoSuchBucket(name)
         require(bucket)
-        stamp = self._stamp(bucket)
-        deleted_state = _remember(
-            self._deletion(bucket, stamp, 0 if purge else self.grace_s), attempt, stamp
+        stamp = self._next_stamp(bucket)
+        deleted_state = _record_attempt(
+            self._make_deletion(bucket, stamp, 0 if purge else self.grace_s), attempt, stamp
         )
         await self.register.publish(deleted_state, deadline)
         if not deleted_state.is_entry:
-            self.tell(bucket_deleted(name, self.view.name))
+            self.notify(bucket_deleted(name, self.view.name))
             await self._purge_unwanted(deleted_state, deadline)
         return BucketClaimReply(self.view.name, deleted_state, False)
 
     def can_retain(self) -> bool:
         """Return True if all members support retaining deleted buckets for undelete."""
-        return bool(self.table.retaining) or self.view.protocol.all_support(RETAINED_BUCKETS)
+        return bool(self.table.retaining_names) or self.view.protocol.all_support(RETAINED_BUCKETS)
 
-    def _deletion(self, bucket: Bucket, stamp: int, grace_s: float) -> Bucket:
+    def _make_deletion(self, bucket: Bucket, stamp: int, grace_s: float) -> Bucket:
         if bucket.is_entry or not self.can_retain():
             return bucket.delete(stamp)
         # Even without a grace period, only consensus may free the data. A concurrent deletion may
@@ -314,7 +316,9 @@ class BucketCoordinator:
                 retained.until_ms for retained in await self.purge(deleted_state, victims, deadline)
             ):
                 reason = "too many deleted buckets have this name"
-                self.tell(bucket_purged(deleted_state.name, self.view.name, reason, is_forced=True))
+                self.notify(
+                    bucket_purged(deleted_state.name, self.view.name, reason, is_forced=True)
+                )
 
     async def purge(
         self, bucket: Bucket, victims: Sequence[RetainedBucket], deadline: float
@@ -346,20 +350,20 @@ class BucketCoordinator:
 
     async def restore(self, name: str, is_needed: Callable[[Bucket], bool]) -> Bucket:
         """Recreate a deleted bucket if `is_needed(state)`, and return its current state."""
-        deadline = self._deadline()
-        bucket = await self.register.latest(name, deadline)
+        deadline = self._make_deadline()
+        bucket = await self.register.read_latest(name, deadline)
         if bucket.exists or not is_needed(bucket):
             return bucket
         restored_bucket = bucket.restore()
         await self._copy_permissions(bucket.bucket_id, restored_bucket.bucket_id)
         if await self._publish_creation(bucket, restored_bucket, deadline) is None:
-            return await self.register.latest(name, deadline)
+            return await self.register.read_latest(name, deadline)
         log.warn(
             "Bucket {name} was recreated. After its deletion, clients stored files in it through "
             "nodes that were partitioned from the majority.",
             name=repr(name),
         )
-        self.tell(bucket_made(name, self.view.name))
+        self.notify(bucket_made(name, self.view.name))
         return restored_bucket
 
     async def _copy_permissions(self, old_id: bytes, new_id: bytes) -> None:
@@ -370,22 +374,24 @@ class BucketCoordinator:
         table = self.table
         for permission in table.list_permissions(old_id):
             # Revoking a key does not remove its permissions in purged buckets.
-            holder = await self.latest(holder_of_permission(permission.name))
+            holder = await self.read_latest(holder_of_permission(permission.name))
             is_revoked = permission.stamp < (holder.stamp if holder.deleted else holder.since)
             entry = permission.name.replace(old_id.hex(), new_id.hex(), 1)
             if not is_revoked and not table.get(entry).generation:
                 with suppress(BucketExists):
-                    await self.make(entry, BucketProperties(entry=b""), change=False)
+                    await self.create_or_update(entry, BucketProperties(entry=b""), change=False)
 
     def _check_limits(self, bucket: Bucket, new_state: Bucket) -> None:
         self.limits.require_capacity(self.table.live, self.table.sizes, bucket, new_state)
 
-    async def _latest(self, name: str, deadline: float, client_left: Callable[[], bool]) -> Bucket:
+    async def _read_for_change(
+        self, name: str, deadline: float, client_left: Callable[[], bool]
+    ) -> Bucket:
         """Read a bucket's metadata, and raise `ClientLeft` if the client has disconnected.
 
         After a long process pause, an abandoned request must not change newer state.
         """
-        bucket = await self.register.latest(name, deadline, queries_all=True)
+        bucket = await self.register.read_latest(name, deadline, queries_all=True)
         require_client(client_left)
         return bucket
 
@@ -397,7 +403,7 @@ class BucketCoordinator:
         is_new = wall_ms_of(applied_stamp) == bucket.created_ms
         return BucketClaimReply(self.view.name, bucket, is_new)
 
-    async def _change(
+    async def _change_properties(
         self,
         bucket: Bucket,
         edit: Callable[[BucketProperties], BucketProperties],
@@ -420,20 +426,20 @@ class BucketCoordinator:
             changed_state = state.change(
                 state.stamp if new_properties == old_properties else stamp, new_properties
             )
-            return _remember(changed_state, attempt, stamp)
+            return _record_attempt(changed_state, attempt, stamp)
 
         # The secret and the policy of a key share an entry. One change must not undo the other.
         if not bucket.is_entry or bucket.name.startswith(ACCESS_KEY_PREFIX):
             return await self._change_by_ballot(bucket, derive, deadline, client_left)
         # Other entries are replaced as a whole, so the later of two changes may simply win.
-        new_state = await derive(bucket, self._stamp(bucket))
+        new_state = await derive(bucket, self._next_stamp(bucket))
         await self.register.publish(new_state, deadline)
         return new_state
 
     async def _change_by_ballot(
-        self, bucket: Bucket, derive: Derive, deadline: float, client_left: Callable[[], bool]
+        self, bucket: Bucket, derive: DeriveState, deadline: float, client_left: Callable[[], bool]
     ) -> Bucket:
-        read = partial(self._latest, bucket.name, deadline, client_left)
+        read = partial(self._read_for_change, bucket.name, deadline, client_left)
         return await self.ballots.change(bucket, derive, deadline, read)
 
     async def _require_copies(self, bucket: Bucket, properties: BucketProperties) -> None:
@@ -455,15 +461,15 @@ class BucketCoordinator:
                 "progress."
             )
 
-    async def _announce(self, intent: Bucket, deadline: float) -> bool:
+    async def _announce_intent(self, intent: Bucket, deadline: float) -> bool:
         """Record a creation intent on a majority. Return False if the bucket was created
         meanwhile."""
-        return (await self.register.spread(intent, deadline)).generation == intent.generation
+        return (await self.register.replicate(intent, deadline)).generation == intent.generation
 
-    def _stamp(self, bucket: Bucket) -> int:
+    def _next_stamp(self, bucket: Bucket) -> int:
         return self.stamps.tick(after=bucket.last_stamp)
 
-    def _deadline(self) -> float:
+    def _make_deadline(self) -> float:
         return self.clock.seconds() + self.defaults.timeout
 
 
@@ -482,5 +488,5 @@ def earlier_stamp(bucket: Bucket, attempt: Attempt | None) -> int | None:
     return None if attempt is None else dict(bucket.changes).get(attempt.write)
 
 
-def _remember(bucket: Bucket, attempt: Attempt | None, stamp: int) -> Bucket:
+def _record_attempt(bucket: Bucket, attempt: Attempt | None, stamp: int) -> Bucket:
     return bucket if attempt is None else bucket.with_change(attempt.write, stamp)

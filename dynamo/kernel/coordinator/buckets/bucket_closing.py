@@ -18,7 +18,7 @@ from dynamo.kernel.coordinator.buckets.bucket_changes import earlier_stamp
 from dynamo.kernel.coordinator.client_disconnects import never_disconnects
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import STRICT, Attempt
-from dynamo.kernel.coordinator.scans import FETCH, MergedScan
+from dynamo.kernel.coordinator.scans import FETCH_KEYS, MergedScan
 from dynamo.kernel.coordinator.skipping_scan import TOMBSTONES, SkippingScan
 from dynamo.kernel.model.bucket import CLOSING, DELETION, Bucket, BucketProperties
 from dynamo.kernel.model.formats.versions import version_id_of
@@ -27,11 +27,11 @@ from dynamo.kernel.wire.peer_messages import BucketClaimReply, Scan
 CLOSING_S = 60.0
 """Seconds after which a bucket that is marked as closing accepts writes again."""
 
-OLD_MS = 10 * 60_000
+MARKER_EXPIRY_MS = 10 * 60_000
 """A closing marker older than this was left by a failed coordinator, and is ignored."""
 
 
-class BucketClosing:
+class BucketCloser:
     """Deletes empty buckets, and rejects writes to them meanwhile."""
 
     def __init__(self, replicas: Replicas) -> None:
@@ -121,8 +121,8 @@ class BucketClosing:
 
         bucket = await self.replicas.find_bucket(name)
         quorum = self.replicas.quorum_for(bucket, STRICT, "listing")
-        first_request = Scan(bucket.bucket_id, b"", b"", FETCH, quorum.strict)
-        with self.replicas.in_flight.work():
+        first_request = Scan(bucket.bucket_id, b"", b"", FETCH_KEYS, quorum.strict)
+        with self.replicas.in_flight.track():
             await self.replicas.scanner.scan(quorum, first_request, reject_any_file)
 
     async def require_open(self, bucket: Bucket) -> None:
@@ -131,20 +131,20 @@ class BucketClosing:
         Raise `NoSuchBucket` if it was deleted during the write, and another bucket has its name.
         """
         view = self.buckets.view
-        if view.may_lack_metadata():
+        if view.may_have_missed_metadata():
             await view.require_metadata(needs_tcp=True)
             self.replicas.require_joined()
         local_state = self.buckets.table.get(bucket.name)
         if local_state.generation != bucket.generation:
             raise NoSuchBucket(bucket.name)
         marker = local_state.properties.document(CLOSING)
-        if not marker or int(marker) < self.replicas.wall_ms() - OLD_MS:
+        if not marker or int(marker) < self.replicas.wall_ms() - MARKER_EXPIRY_MS:
             self._blocked_since.pop(bucket.name, None)
             return
         now = self.clock.seconds()
         while (
             self._blocked_since
-            and next(iter(self._blocked_since.values()))[1] < now - OLD_MS / 1000
+            and next(iter(self._blocked_since.values()))[1] < now - MARKER_EXPIRY_MS / 1000
         ):
             del self._blocked_since[next(iter(self._blocked_since))]  # This bucket was deleted.
         if self._blocked_since.get(bucket.name, ("", 0.0))[0] != marker:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from dynamo.errors import NotReady
-from dynamo.kernel.coordinator.buckets.bucket_ballots import PAUSE_S
+from dynamo.kernel.coordinator.buckets.bucket_ballots import BACKOFF_S
 from dynamo.kernel.coordinator.buckets.bucket_register import BucketRegister
 from dynamo.kernel.model.bucket import Bucket, BucketVote
 from dynamo.kernel.model.retention import revives_purged_data
@@ -41,7 +41,7 @@ class BucketConsensus:
         clock = self.register.clock
         while True:
             ballot = (bucket.vote.promised[0] + 1, self.rng.randbytes(16))
-            bucket = await register.spread(bucket.with_vote(BucketVote(ballot)), deadline)
+            bucket = await register.replicate(bucket.with_vote(BucketVote(ballot)), deadline)
             if bucket.vote.promised == ballot:
                 earlier_proposal = bucket.vote.proposal
                 if earlier_proposal is not None and revives_purged_data(bucket, earlier_proposal):
@@ -50,17 +50,17 @@ class BucketConsensus:
                     )
                 proposal = earlier_proposal or replace(derive(bucket), vote=BucketVote())
                 vote = BucketVote(ballot, ballot, proposal)
-                bucket = await register.spread(bucket.with_vote(vote), deadline)
+                bucket = await register.replicate(bucket.with_vote(vote), deadline)
                 if bucket.vote.promised == ballot:
                     bucket = bucket.merge(proposal).with_vote(BucketVote(ballot, ballot))
                     await register.publish(bucket, deadline)
                     if earlier_proposal is None:
                         return bucket
                     continue
-            if clock.seconds() + 2 * PAUSE_S[1] >= deadline:
+            if clock.seconds() + 2 * BACKOFF_S[1] >= deadline:
                 raise NotReady(
                     f"Other requests kept changing the bucket {bucket.name!r}. This change may "
                     "still take effect. Try again."
                 )
-            await deferLater(clock, self.rng.uniform(*PAUSE_S))  # type: ignore[arg-type]
+            await deferLater(clock, self.rng.uniform(*BACKOFF_S))  # type: ignore[arg-type]
             bucket = bucket.merge(register.table.get(bucket.name))

@@ -25,7 +25,7 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import INTENT, Bucket, describe_name
 from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.quorum.counting import JointQuorum, majority
-from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.quorum.poll import ScatterGather
 from dynamo.kernel.replica.bucket_sync import BucketSync
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.peer_messages import (
@@ -43,14 +43,14 @@ LIVE_STATES = ("alive", "suspect")
 RETRY_S = 0.1
 STRAGGLER_TIMEOUT_S = 0.3
 """Seconds after which a bucket read or write proceeds without an unresponsive member."""
-READ_S = 2.0
+READ_TIMEOUT_S = 2.0
 """Timeout of a majority read of bucket metadata."""
 REVALIDATE_TIMEOUT_S = 1.0
 """Timeout for revalidating a locally known bucket while this node may be stale."""
 FIRST_ATTEMPT_S = 0.5
 """Initial timeout for a member to store bucket metadata. It doubles with each retry."""
 
-_Poll = Poll[str, BucketsReply]
+_BucketRequests = ScatterGather[str, BucketsReply]
 
 
 @attrs.define(eq=False)
@@ -62,56 +62,62 @@ class BucketRegister:
     clock: IReactorTime
     stamps: StampClock
     """The hybrid clock. Replies advance it, so a recreated bucket is newer than its old files."""
-    older: OlderMembers | None = None
+    older_members: OlderMembers | None = None
     _revalidations: SingleFlight[tuple[str, int], Bucket] = attrs.field(factory=SingleFlight)
     _revalidations_sent: int = 0
 
-    async def fit(self, old_state: Bucket, new_state: Bucket) -> Bucket:
+    async def fit_to_members(self, old_state: Bucket, new_state: Bucket) -> Bucket:
         """Adapt `new_state` to what members of older releases can store."""
         return (
-            new_state if self.older is None else await self.older.fit_bucket(old_state, new_state)
+            new_state
+            if self.older_members is None
+            else await self.older_members.fit_bucket(old_state, new_state)
         )
 
-    async def latest(self, name: str, deadline: float, *, queries_all: bool = False) -> Bucket:
+    async def read_latest(self, name: str, deadline: float, *, queries_all: bool = False) -> Bucket:
         """Read a bucket's metadata from a majority, writing it back if replicas differ.
 
         `queries_all` queries all members at once, so that an unresponsive one adds no delay. Raises
-        `QuorumNotMet` at `deadline` or after `READ_S`.
+        `QuorumNotMet` at `deadline` or after `READ_TIMEOUT_S`.
         """
         local_name = self.view.name
-        requests = _Poll(self.clock)
-        deadline = min(deadline, self._now() + READ_S)
+        requests = _BucketRequests(self.clock)
+        deadline = min(deadline, self._now() + READ_TIMEOUT_S)
         quorums = self._quorums()
-        live_members = [n for n in self._members(name) if n != local_name and not self._is_down(n)]
+        live_members = [n for n in self._voters(name) if n != local_name and not self._is_down(n)]
         live_members.sort(key=self.view.is_healthy, reverse=True)
         first_count = len(live_members) if queries_all else majority(len(live_members))
         for nodes, timeout_s in (
             (live_members[:first_count], STRAGGLER_TIMEOUT_S),
-            (live_members[first_count:], READ_S),
+            (live_members[first_count:], READ_TIMEOUT_S),
         ):
             for node in nodes:
                 call = self.view.replica(node).call(BucketRead(name))
-                requests.ask(node, call.addTimeout(READ_S, self.clock))
+                requests.track(node, call.addTimeout(READ_TIMEOUT_S, self.clock))
             remaining_s = max(deadline - self._now(), 0.0)
             await requests.wait(
-                min(timeout_s, remaining_s), lambda: quorums.is_met({local_name, *requests.answers})
+                min(timeout_s, remaining_s),
+                lambda: quorums.is_met({local_name, *requests.responses}),
             )
-            if quorums.is_met({local_name, *requests.answers}):
+            if quorums.is_met({local_name, *requests.responses}):
                 break
         else:
-            shortfall = quorums.shortfall({local_name, *requests.answers})
+            shortfall = quorums.shortfall({local_name, *requests.responses})
             raise _quorum_error("look-up", name, shortfall, requests.describe_failures())
-        for reply in requests.answers.values():
+        for reply in requests.responses.values():
             self.stamps.observe(reply.stamp)
-        states = [self.table.stored(name), *(_state(name, r) for r in requests.answers.values())]
-        latest_state = _merged(states)
+        states = [
+            self.table.get_committed(name),
+            *(_state_in_reply(name, r) for r in requests.responses.values()),
+        ]
+        latest_state = _merge_states(states)
         if any(state != latest_state for state in states):
             # The write-back may reveal a competing creation that is still in flight.
-            merged_state = await self.spread(latest_state, self._now() + READ_S)
+            merged_state = await self.replicate(latest_state, self._now() + READ_TIMEOUT_S)
             if merged_state.generation == latest_state.generation and INTENT in dict(
                 merged_state.changes
             ):
-                return latest_state.intend(dict(merged_state.changes)[INTENT])
+                return latest_state.with_intent(dict(merged_state.changes)[INTENT])
         return latest_state
 
     def revalidate(self, name: str) -> Deferred[Bucket]:
@@ -123,41 +129,41 @@ class BucketRegister:
         async def read() -> Bucket:
             await deferLater(self.clock, 0)  # type: ignore[arg-type]
             self._revalidations_sent += 1
-            return await self.latest(name, self._now() + REVALIDATE_TIMEOUT_S)
+            return await self.read_latest(name, self._now() + REVALIDATE_TIMEOUT_S)
 
         key = (name, self._revalidations_sent)
         return self._revalidations.run(key, lambda: Deferred.fromCoroutine(read()))
 
     async def merge_majority(self, deadline: float) -> None:
         """Merge a majority's bucket tables into the local one. Raises `QuorumNotMet`."""
-        requests = Poll[str, None](self.clock)
+        requests = ScatterGather[str, None](self.clock)
         quorums = self._quorums()
         local_name = self.view.name
-        for node in self._members(""):
+        for node in self._voters(""):
             if node != local_name and not self._is_down(node):
                 has_ranges = self.view.protocol.version_of(node) >= BUCKET_RANGES
                 sync = BucketSync(self.table, self.view.replica(node), self.clock, has_ranges)
-                requests.ask(node, Deferred.fromCoroutine(sync.pull()))
+                requests.track(node, Deferred.fromCoroutine(sync.pull()))
         await requests.wait(
             max(deadline - self._now(), 0.0),
-            lambda: quorums.is_met({local_name, *requests.answers}),
+            lambda: quorums.is_met({local_name, *requests.responses}),
         )
-        if not quorums.is_met({local_name, *requests.answers}):
-            shortfall = quorums.shortfall({local_name, *requests.answers})
+        if not quorums.is_met({local_name, *requests.responses}):
+            shortfall = quorums.shortfall({local_name, *requests.responses})
             raise QuorumNotMet("list of all buckets", *shortfall, requests.describe_failures())
 
-    async def spread(self, bucket: Bucket, deadline: float) -> Bucket:
+    async def replicate(self, bucket: Bucket, deadline: float) -> Bucket:
         """Replicate a ballot or a read's write-back to a majority, and return the merged replies.
 
         It must contain no new client-visible change. Raises `QuorumNotMet` at the `deadline`.
         """
         self._require_time(bucket, deadline)
-        requests = _Poll(self.clock)
+        requests = _BucketRequests(self.clock)
         failure = await self._write_majority(bucket, requests, deadline)
         if failure is not None:
             raise _quorum_error("look-up", bucket.name, *failure)
-        peer_states = (_state(bucket.name, reply) for reply in requests.answers.values())
-        return _merged([bucket, self.table.get(bucket.name), *peer_states])
+        peer_states = (_state_in_reply(bucket.name, reply) for reply in requests.responses.values())
+        return _merge_states([bucket, self.table.get(bucket.name), *peer_states])
 
     async def publish(self, bucket: Bucket, deadline: float) -> Bucket:
         """Write new bucket metadata to all members. Return it merged with a majority's states.
@@ -165,29 +171,32 @@ class BucketRegister:
         On return it is durable on a majority, and every other live member has it or knows that it
         is stale. Raises `QuorumNotMet` at the `deadline`.
         """
-        bucket = await self.fit(self.table.get(bucket.name), bucket)
+        bucket = await self.fit_to_members(self.table.get(bucket.name), bucket)
         self._require_time(bucket, deadline)
-        requests = _Poll(self.clock)
+        requests = _BucketRequests(self.clock)
         failure = await self._write_majority(bucket, requests, deadline)
         if failure is not None:
             shortfall, reason = failure
             raise _quorum_error(
                 "change", bucket.name, shortfall, f"{reason}; the change may still take effect"
             )
-        merged_state = _merged(
-            [bucket, *(_state(bucket.name, reply) for reply in requests.answers.values())]
+        merged_state = _merge_states(
+            [
+                bucket,
+                *(_state_in_reply(bucket.name, reply) for reply in requests.responses.values()),
+            ]
         )
         await self._notify_stragglers(requests)
         return merged_state
 
-    def pass_on(self, op: BucketForward) -> Deferred[BucketsReply]:
+    def forward(self, op: BucketForward) -> Deferred[BucketsReply]:
         """Relay bucket metadata to a member that the sender cannot reach directly."""
 
         def on_timeout(result: Any, seconds: float) -> Any:
             raise PeerUnreachable(op.to, f"did not respond for {seconds:g} s")
 
         response = self.view.replica(op.to).call(BucketMerge((op.bucket,)))
-        return response.addTimeout(READ_S, self.clock, on_timeout)
+        return response.addTimeout(READ_TIMEOUT_S, self.clock, on_timeout)
 
     def ranking(self, name: str) -> list[str]:
         """Return the voting members in the preference order for this bucket name."""
@@ -203,7 +212,7 @@ class BucketRegister:
             )
 
     async def _write_majority(
-        self, bucket: Bucket, requests: _Poll, deadline: float
+        self, bucket: Bucket, requests: _BucketRequests, deadline: float
     ) -> tuple[tuple[int, int], str] | None:
         """Send bucket metadata to all members, and wait until a majority has stored it.
 
@@ -216,25 +225,27 @@ class BucketRegister:
         stores_locally_last = bucket.deleted and not bucket.is_entry
 
         def is_met(*extra_names: str) -> bool:
-            return self._quorums().is_met({*requests.answers, *extra_names})
+            return self._quorums().is_met({*requests.responses, *extra_names})
 
         def is_own_copy_due() -> bool:
             is_tried = (
-                local_name in requests.open
-                or local_name in requests.answers
+                local_name in requests.pending
+                or local_name in requests.responses
                 or local_name in requests.errors
             )
             return not is_tried and (not stores_locally_last or is_met(local_name))
 
         while True:
             if is_own_copy_due():
-                requests.ask(local_name, self.view.replica(local_name).call(BucketMerge((bucket,))))
+                requests.track(
+                    local_name, self.view.replica(local_name).call(BucketMerge((bucket,)))
+                )
             # This process may have been stopped in the loop. Then the client has given up.
-            for name in self._others() if self._now() < deadline else ():
-                is_sent = name in requests.open or name in requests.answers
+            for name in self._live_peers() if self._now() < deadline else ():
+                is_sent = name in requests.pending or name in requests.responses
                 if not is_sent and not self._is_down(name):
                     delay_s = RETRY_S if name in requests.errors else 0.0
-                    requests.ask(
+                    requests.track(
                         name,
                         Deferred.fromCoroutine(
                             self._send_with_retries(name, bucket, deadline, delay_s)
@@ -245,39 +256,41 @@ class BucketRegister:
                 return None
             if self._now() >= deadline:
                 reason = requests.describe_failures() or "the other members are down"
-                return self._quorums().shortfall({*requests.answers, local_name}), reason
+                return self._quorums().shortfall({*requests.responses, local_name}), reason
             wait_s = min(RETRY_S, deadline - self._now())
-            if requests.open:
+            if requests.pending:
                 await requests.wait(wait_s, lambda: is_met() or is_own_copy_due())
             else:  # Nobody is left to ask until a member comes back.
                 await deferLater(self.clock, wait_s)  # type: ignore[arg-type]
 
-    async def _apply_locally(self, bucket: Bucket, requests: _Poll) -> None:
+    async def _apply_locally(self, bucket: Bucket, requests: _BucketRequests) -> None:
         """Apply committed metadata locally, in memory if the disk fails."""
         local_state = self.table.get(bucket.name)
         if local_state.merge(bucket) != local_state:
-            await requests.wait(STRAGGLER_TIMEOUT_S, lambda: self.view.name not in requests.open)
-            self.table.hold([bucket])
+            await requests.wait(STRAGGLER_TIMEOUT_S, lambda: self.view.name not in requests.pending)
+            self.table.apply_uncommitted([bucket])
 
-    async def _notify_stragglers(self, requests: _Poll) -> None:
+    async def _notify_stragglers(self, requests: _BucketRequests) -> None:
         """Wait briefly for the remaining members, then notify those that missed the write."""
 
         def find_stragglers() -> list[str]:
             return [
                 n
-                for n in sorted(requests.open)
+                for n in sorted(requests.pending)
                 if self.view.is_healthy(n) and n not in excluded_names
             ]
 
         excluded_names = {*requests.errors, self.view.name}
         await requests.wait(
-            max(STRAGGLER_TIMEOUT_S, self.view.patience_s()), lambda: not find_stragglers()
+            max(STRAGGLER_TIMEOUT_S, self.view.silence_grace_s()), lambda: not find_stragglers()
         )
         for name in find_stragglers():
             self.view.report_request(name, False)
-        stale_members = [name for name in self._others() if name not in requests.answers]
+        stale_members = [name for name in self._live_peers() if name not in requests.responses]
         # If the client leaves, the reminders are cancelled, and that is no error.
-        await DeferredList([self.view.remind(name) for name in stale_members], consumeErrors=True)
+        await DeferredList(
+            [self.view.send_reminder(name) for name in stale_members], consumeErrors=True
+        )
 
     async def _send_with_retries(
         self, name: str, bucket: Bucket, deadline: float, delay_s: float
@@ -305,7 +318,7 @@ class BucketRegister:
             attempts = attempts + 1
             timeout = timeout * 2
 
-    def _others(self) -> list[str]:
+    def _live_peers(self) -> list[str]:
         """Return the other members that may be up, also those that are not in the ring yet."""
         return [
             m.name
@@ -326,9 +339,9 @@ class BucketRegister:
         return self.clock.seconds()
 
     def _is_down(self, name: str) -> bool:
-        return not self.view.is_healthy(name) and not self.view.is_doubtful(name)
+        return not self.view.is_healthy(name) and not self.view.is_suspected(name)
 
-    def _members(self, name: str) -> list[str]:
+    def _voters(self, name: str) -> list[str]:
         """Return the voting members, including those of both rings during a ring change."""
         second_ring_hosts = () if self.view.second_ring is None else self.view.second_ring.hosts
         return list(dict.fromkeys([*self.ranking(name), *second_ring_hosts]))
@@ -346,11 +359,11 @@ def _quorum_error(
     return QuorumNotMet(f"{operation} of {describe_name(name)}", *shortfall, reason)
 
 
-def _state(name: str, reply: BucketsReply) -> Bucket:
+def _state_in_reply(name: str, reply: BucketsReply) -> Bucket:
     return next((state for state in reply.buckets if state.name == name), Bucket(name))
 
 
-def _merged(states: Iterable[Bucket]) -> Bucket:
+def _merge_states(states: Iterable[Bucket]) -> Bucket:
     merged_state, *other_states = states
     for state in other_states:
         merged_state = merged_state.merge(state)

@@ -15,12 +15,12 @@ from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import has_versions
-from dynamo.kernel.replica.fan_out import ask_members
+from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.wire.peer_messages import BucketSizes
 
 TIMEOUT_S = 0.5
 """Timeout for fetching a member's bucket counters."""
-FRESH_S = 2.0
+CACHE_S = 2.0
 """How long the members' bucket counters are cached."""
 
 
@@ -52,13 +52,13 @@ class BucketTotals:
     defaults: Defaults
     _sizes: dict[str, dict[bytes, tuple[int, int]]] = attrs.field(factory=dict)
     """(files, bytes) by member and bucket id."""
-    _hidden: dict[str, dict[bytes, tuple[int, bool]]] = attrs.field(factory=dict)
+    _hidden_counts: dict[str, dict[bytes, tuple[int, bool]]] = attrs.field(factory=dict)
     """(noncurrent versions and delete markers, whether exact) by member and bucket id."""
     _are_complete: bool = False
     """True if none of the responding members reported missed writes."""
     _fresh_until: float = 0.0
 
-    async def of(self, buckets: Iterable[Bucket]) -> dict[str, BucketTotal]:
+    async def count(self, buckets: Iterable[Bucket]) -> dict[str, BucketTotal]:
         """Return the total of each bucket by name. If no member answers, the result is empty."""
         if self.clock.seconds() >= self._fresh_until:
             await self._refresh()
@@ -109,7 +109,7 @@ class BucketTotals:
         is_exact = True
         for name, sizes in self._sizes.items():
             version_count = sizes.get(bucket_id, (0, 0))[0]
-            hidden_counter = self._hidden[name].get(bucket_id)
+            hidden_counter = self._hidden_counts[name].get(bucket_id)
             if hidden_counter is not None:
                 versions = versions + version_count
                 hidden_versions = hidden_versions + min(hidden_counter[0], version_count)
@@ -120,9 +120,9 @@ class BucketTotals:
         """Refresh the cached counters from all healthy members."""
         view = self.view
         names = [member.name for member in view.ring.members if view.is_healthy(member.name)]
-        replies, _ = await ask_members(view, self.clock, names, BucketSizes(), TIMEOUT_S)
+        replies, _ = await query_members(view, self.clock, names, BucketSizes(), TIMEOUT_S)
         # Index by bucket id, because quota checks look up one bucket among thousands.
         self._sizes = {n: {row[0]: row[1:] for row in r.sizes} for n, r in replies.items()}
-        self._hidden = {n: {row[0]: row[1:] for row in r.hidden} for n, r in replies.items()}
+        self._hidden_counts = {n: {row[0]: row[1:] for row in r.hidden} for n, r in replies.items()}
         self._are_complete = all(reply.complete for reply in replies.values())
-        self._fresh_until = self.clock.seconds() + FRESH_S
+        self._fresh_until = self.clock.seconds() + CACHE_S

@@ -58,18 +58,18 @@ class DeletedBuckets:
         a create.
         """
         buckets = self.replicas.buckets
-        bucket, deadline = await self._read(name, client_left)
+        bucket, deadline = await self._read_bucket(name, client_left)
         if earlier_stamp(bucket, attempt) is not None:
             if not bucket.exists:
                 report_replaced(attempt)
             await buckets.register.publish(bucket, deadline)
             return bucket
-        target = _select(bucket, generation)[-1]
+        target = _select_retained(bucket, generation)[-1]
 
         def derive(state: Bucket) -> Bucket:
             if state.exists and state.bucket_id == target.bucket.bucket_id:
                 return state  # Another proposer has completed this undelete.
-            (retained,) = _select(state, target.generation)
+            (retained,) = _select_retained(state, target.generation)
             if state.exists:
                 raise BucketExists(name)
             require_generation(state)
@@ -81,7 +81,7 @@ class DeletedBuckets:
             return new_state if attempt is None else new_state.with_change(attempt.write, stamp)
 
         restored_bucket = await buckets.consensus.decide(bucket, derive, deadline)
-        buckets.tell(bucket_undeleted(name, buckets.view.name))
+        buckets.notify(bucket_undeleted(name, buckets.view.name))
         return restored_bucket
 
     async def purge(
@@ -96,25 +96,27 @@ class DeletedBuckets:
         Raises `NoSuchDeletedBucket`, `ClientLeft`, `NotReady` and `QuorumNotMet`.
         """
         buckets = self.replicas.buckets
-        bucket, deadline = await self._read(name, client_left)
-        victims = _select(bucket, generation)
+        bucket, deadline = await self._read_bucket(name, client_left)
+        victims = _select_retained(bucket, generation)
         purged_buckets = await buckets.purge(bucket, victims, deadline)
         if purged_buckets:
-            buckets.tell(bucket_purged(name, buckets.view.name, "a client requested it"))
+            buckets.notify(bucket_purged(name, buckets.view.name, "a client requested it"))
         if survivors := [victim for victim in victims if victim not in purged_buckets]:
             raise NoSuchDeletedBucket(name, survivors[0].generation)
 
-    async def _read(self, name: str, client_left: Callable[[], bool]) -> tuple[Bucket, float]:
+    async def _read_bucket(
+        self, name: str, client_left: Callable[[], bool]
+    ) -> tuple[Bucket, float]:
         """Read a bucket's metadata from a majority, and return it with the request's deadline."""
         self.replicas.require_joined()
         buckets = self.replicas.buckets
         deadline = buckets.clock.seconds() + buckets.defaults.timeout
-        bucket = await buckets.register.latest(name, deadline, queries_all=True)
+        bucket = await buckets.register.read_latest(name, deadline, queries_all=True)
         require_client(client_left)
         return bucket, deadline
 
 
-def _select(state: Bucket, generation: int | None) -> list[RetainedBucket]:
+def _select_retained(state: Bucket, generation: int | None) -> list[RetainedBucket]:
     matches = [r for r in state.retained if r.until_ms and generation in (None, r.generation)]
     if not matches:
         raise NoSuchDeletedBucket(state.name, generation)

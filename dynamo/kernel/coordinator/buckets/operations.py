@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from dynamo.errors import NoSuchBucket
-from dynamo.kernel.coordinator.buckets.bucket_closing import BucketClosing
+from dynamo.kernel.coordinator.buckets.bucket_closing import BucketCloser
 from dynamo.kernel.coordinator.buckets.deleted_buckets import DeletedBuckets
 from dynamo.kernel.coordinator.client_disconnects import never_disconnects
 from dynamo.kernel.coordinator.extension_points import DeletionCheck
@@ -22,7 +22,7 @@ class BucketOperations:
         self.locks = locks
         self.buckets = replicas.buckets
         self.totals = replicas.totals
-        self.closing = BucketClosing(replicas)
+        self.closer = BucketCloser(replicas)
         self.deleted_buckets = DeletedBuckets(replicas)
 
     async def create_bucket(
@@ -39,7 +39,7 @@ class BucketOperations:
         `QuorumNotMet`.
         """
         self.replicas.require_joined()
-        reply = await self.buckets.make(
+        reply = await self.buckets.create_or_update(
             name, properties, change=False, attempt=attempt, client_left=client_left
         )
         return reply.coordinator, reply.bucket
@@ -58,7 +58,7 @@ class BucketOperations:
         Return (coordinator name, bucket, whether it was created).
         """
         self.replicas.require_joined()
-        reply = await self.buckets.make(
+        reply = await self.buckets.create_or_update(
             name, properties, change=True, edit=edit, attempt=attempt, client_left=client_left
         )
         return reply.coordinator, reply.bucket, reply.new
@@ -114,9 +114,9 @@ class BucketOperations:
         attempt: Attempt | None = None,
         client_left: Callable[[], bool] = never_disconnects,
     ) -> tuple[str, Bucket]:
-        """Delete a bucket unless it has files, as `BucketClosing.delete_if_empty` does."""
+        """Delete a bucket unless it has files, as `BucketCloser.delete_if_empty` does."""
         self.replicas.require_joined()
-        reply = await self.closing.delete_if_empty(
+        reply = await self.closer.delete_if_empty(
             name, refusal, attempt=attempt, client_left=client_left
         )
         return reply.coordinator, reply.bucket

@@ -20,7 +20,7 @@ from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.disk.health import DiskHealth
 from dynamo.kernel.storage.records import fragment_rows, record_rows, row_keys
 from dynamo.kernel.storage.records.bucket_sizes import read_sizes
-from dynamo.kernel.storage.records.chunk_references import references
+from dynamo.kernel.storage.records.chunk_references import count_references
 from dynamo.kernel.storage.records.record_store import RecordStore
 
 LOW_SHARE = 0.1
@@ -30,7 +30,7 @@ LOW_BYTES = 1024**3
 CRITICAL_SHARE = 0.1
 """Below this fraction of the threshold, it is enough if a purge restores that fraction."""
 
-LASTING_S = 60.0
+SHORTAGE_MIN_S = 60.0
 """Seconds for which a shortage must last, without any bucket being freed meanwhile."""
 
 BUCKETS_MAX = 64
@@ -39,31 +39,31 @@ BUCKETS_MAX = 64
 SAMPLE_MAX = 8192
 """Maximum number of rows and chunks that are examined per bucket and table."""
 
-MEASURED_MAX = 256
+MEASURED_CHUNKS_MAX = 256
 """Maximum number of chunk files that are opened per bucket."""
 
 
 @attrs.define(eq=False)
-class SpaceShortage:
+class SpaceShortageDetector:
     records: RecordStore
     health: DiskHealth
     clock: IReactorTime
-    _since: float | None = None
+    _short_since: float | None = None
 
     def reset(self) -> None:
         """Restart the timer of the shortage, for example because records were just deleted."""
-        self._since = None
+        self._short_since = None
 
     async def select_buckets(self) -> list[RetainedBucket]:
         """Return the retained buckets to purge now. Call this every few seconds."""
         retained_buckets = dict(self.records.buckets.retained)
-        usable_bytes, threshold = self._measure()
+        usable_bytes, threshold = self._measure_space()
         if usable_bytes >= threshold:
             self.reset()
             return []
-        if self._since is None:
-            self._since = self.clock.seconds()
-        if not retained_buckets or self.clock.seconds() < self._since + LASTING_S:
+        if self._short_since is None:
+            self._short_since = self.clock.seconds()
+        if not retained_buckets or self.clock.seconds() < self._short_since + SHORTAGE_MIN_S:
             return []
         self.reset()
         oldest_first = sorted(
@@ -73,24 +73,24 @@ class SpaceShortage:
             lambda: _estimate_gains(self.records, oldest_first, is_full=usable_bytes <= 0)
         )
         # An unfinished upload may turn out too large, and then frees at most this much.
-        upload_bytes = CHUNK_BYTES * self.records.uses.count_uploading()
+        upload_bytes = CHUNK_BYTES * self.records.pins.count_upload_chunks()
         for target_bytes in (threshold, CRITICAL_SHARE * threshold):
             if usable_bytes + upload_bytes < target_bytes and (
-                victims := cover(gains, target_bytes - usable_bytes)
+                victims := select_victims(gains, target_bytes - usable_bytes)
             ):
                 return [retained_buckets[bucket_id] for bucket_id in victims]
         return []
 
-    def _measure(self) -> tuple[float, float]:
+    def _measure_space(self) -> tuple[float, float]:
         """Return the usable bytes, which are negative within the reserve, and their threshold."""
         space = self.health.space
         threshold = LOW_BYTES if space is None else min(space.size * LOW_SHARE, LOW_BYTES)
         usable_bytes = threshold if space is None else space.free - RESERVE_BYTES
         # A quota or a lack of inodes rejects writes despite free bytes.
-        return min(usable_bytes, 0) if self.health.full else usable_bytes, threshold
+        return min(usable_bytes, 0) if self.health.is_full else usable_bytes, threshold
 
 
-def cover(gains: Mapping[bytes, float], missing_bytes: float) -> list[bytes]:
+def select_victims(gains: Mapping[bytes, float], missing_bytes: float) -> list[bytes]:
     """Return buckets that together free `missing_bytes`, or none if that is impossible.
 
     Those that come last in `gains` are spared first, and none is returned needlessly.
@@ -127,9 +127,9 @@ def _estimate_gains(
 
     def estimate_gain(sample: _Sample) -> float:
         freed_chunks = [
-            (d, n / counts[d]) for d, n in sample.chunks if counts[d] >= references(view, d)
+            (d, n / counts[d]) for d, n in sample.chunks if counts[d] >= count_references(view, d)
         ]
-        measured_chunks = freed_chunks[:: 1 + len(freed_chunks) // MEASURED_MAX]
+        measured_chunks = freed_chunks[:: 1 + len(freed_chunks) // MEASURED_CHUNKS_MAX]
         stored_bytes = sum(
             records.chunks.measure(digest).stored * n for digest, n in measured_chunks
         )
@@ -149,15 +149,15 @@ def _sample_bucket(view: View, bucket_id: bytes, total_bytes: int) -> _Sample:
     """Read a bucket's first fragments, and extrapolate its first records to `total_bytes`."""
     digests: list[bytes] = []
     inline_bytes = sampled_bytes = 0
-    for key, data in islice(row_keys.walk(view, record_rows.RECORDS, bucket_id), SAMPLE_MAX):
-        record = record_rows.decode_owned(row_keys.row(bucket_id, key), data)
+    for key, data in islice(row_keys.walk_keys(view, record_rows.RECORDS, bucket_id), SAMPLE_MAX):
+        record = record_rows.decode_owned(row_keys.row_key(bucket_id, key), data)
         sampled_bytes += sum(version.size for version in record.versions)
         inline_bytes += sum(version.size for version in record.versions if not version.chunks)
         digests += sorted(record.chunk_digests())[:SAMPLE_MAX]
         if len(digests) >= SAMPLE_MAX:
             break
     scale = max(total_bytes / max(sampled_bytes, 1), 1)
-    rows = islice(fragment_rows.rows_under(view, bucket_id), SAMPLE_MAX)
+    rows = islice(fragment_rows.scan_row_keys(view, bucket_id), SAMPLE_MAX)
     fragments = filter(None, (fragment_rows.read_intact_row(view, row) for row in rows))
     coded_chunks = (
         (digest, 1.0) for fragment in fragments for digest in dict.fromkeys(fragment.own_chunks)

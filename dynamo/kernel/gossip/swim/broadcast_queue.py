@@ -10,7 +10,7 @@ import heapq
 import math
 
 from dynamo.kernel.gossip.swim.member import Update
-from dynamo.kernel.gossip.swim.messages import size
+from dynamo.kernel.gossip.swim.messages import encoded_size
 
 QUEUE_MAX = 4096
 """Queue capacity. On overflow, the most transmitted updates are left to full state exchanges."""
@@ -34,7 +34,7 @@ class BroadcastQueue:
         self._limit = limit
         self._items: dict[str, tuple[_Key, Update]] = {}
         self._heap: list[_Key] = []
-        self._count = 0
+        self._serial = 0
         self.dropped = 0
         """Number of updates that were dropped because the queue was full."""
 
@@ -44,13 +44,13 @@ class BroadcastQueue:
     def __contains__(self, name: str) -> bool:
         return name in self._items
 
-    def add(self, update: Update, *, first: bool = False) -> None:
-        """Queue an update, replacing any for the same member. `first` gives it top priority."""
+    def add(self, update: Update, *, urgent: bool = False) -> None:
+        """Queue an update, replacing any for the same member. `urgent` gives it top priority."""
         name = update.member.name
         if name not in self._items and len(self._items) >= self._limit:
-            self._drop_some()
-        self._count += 1
-        self._put((not first, 0, -size(update), -self._count, name), update)
+            self._evict_batch()
+        self._serial += 1
+        self._put((not urgent, 0, -encoded_size(update), -self._serial, name), update)
 
     def forget(self, name: str) -> None:
         self._items.pop(name, None)
@@ -77,10 +77,10 @@ class BroadcastQueue:
         for key in misfits:
             heapq.heappush(self._heap, key)
         for key, update in selected:
-            self._sent(key, update, limit)
+            self._record_transmission(key, update, limit)
         return [update for _, update in selected]
 
-    def _sent(self, key: _Key, update: Update, limit: int) -> None:
+    def _record_transmission(self, key: _Key, update: Update, limit: int) -> None:
         is_routine, transmissions, negative_size, negative_serial, name = key
         if transmissions + 1 >= limit:
             del self._items[name]
@@ -93,7 +93,7 @@ class BroadcastQueue:
         if len(self._heap) > 2 * len(self._items) + 64:
             self._heap = sorted(queued_key for queued_key, _ in self._items.values())
 
-    def _drop_some(self) -> None:
+    def _evict_batch(self) -> None:
         """Evict the most transmitted sixteenth of the queue. Batching amortizes the sort."""
         by_priority = sorted(self._items.values(), key=lambda item: item[0][:2])
         count = max(1, self._limit // 16)

@@ -111,7 +111,7 @@ class OperatorNotice:
 
 
 @attrs.frozen
-class Reminded:
+class ReminderReceived:
     """Member `name` reports that this node missed a change. Need not wait for pending disk
     writes."""
 
@@ -146,7 +146,7 @@ Effect = (
     | PersistIncarnation
     | PersistMembers
     | OperatorNotice
-    | Reminded
+    | ReminderReceived
     | ReminderEnded
     | GossipStopped
 )

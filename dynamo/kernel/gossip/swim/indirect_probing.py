@@ -40,7 +40,7 @@ class IndirectProbes:
     _relays: dict[int, Relay] = attrs.field(factory=dict)
     """Pending requests by the sequence number of this node's ping."""
 
-    def request(self, sender: str, message: PingRequest) -> None:
+    def handle_request(self, sender: str, message: PingRequest) -> None:
         """Ping the target for the member at the address `sender`."""
         local = self._local
         if len(self._relays) >= RELAYS_MAX:
@@ -51,26 +51,26 @@ class IndirectProbes:
         timeout = min(max(message.patience_ms, 1), TIMEOUT_MS_MAX) / 1000
         if local.settings.lifeguard:
             nack_at = local.now + timeout * local.settings.nack_share
-            local.timers.set((self._nack, number), nack_at)
+            local.timers.set((self._send_nack, number), nack_at)
         # Outlive the timeout, so that a late ack is still forwarded.
         local.timers.set((self._expire, number), local.now + 2 * timeout)
         ping = Ping(local.origin, number, message.target, message.identity)
         self._disseminator.send(message.address, ping, self._table.get(message.target))
 
-    def ack(self, origin: MemberId, number: int) -> None:
+    def handle_ack(self, origin: MemberId, number: int) -> None:
         """Forward the target's ack. An ack of another process at its address does not count."""
         relay = self._relays.get(number)
         if relay is None:
             return
         if (origin.name, origin.identity) == (relay.request.target, relay.request.identity):
-            self._answer(relay, Ack)
-            self._local.timers.cancel((self._nack, number))
+            self._send_reply(relay, Ack)
+            self._local.timers.cancel((self._send_nack, number))
             self._expire(number)
 
-    def _nack(self, number: int) -> None:
-        self._answer(self._relays[number], Nack)
+    def _send_nack(self, number: int) -> None:
+        self._send_reply(self._relays[number], Nack)
 
-    def _answer(self, relay: Relay, reply_type: type[Ack | Nack]) -> None:
+    def _send_reply(self, relay: Relay, reply_type: type[Ack | Nack]) -> None:
         reply = reply_type(self._local.origin, relay.request.number)
         self._disseminator.send(relay.sender, reply, self._table.get(relay.request.origin.name))
 

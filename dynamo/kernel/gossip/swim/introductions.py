@@ -26,11 +26,11 @@ from dynamo.kernel.gossip.swim.member import (
 )
 from dynamo.kernel.gossip.swim.member_table import MemberTable
 from dynamo.kernel.gossip.swim.messages import Message, Ping
-from dynamo.kernel.gossip.swim.probing import Outcome
+from dynamo.kernel.gossip.swim.probing import ProbeOutcome
 from dynamo.kernel.gossip.swim.refutation import Refutation
 from dynamo.kernel.gossip.swim.state import MachineState
 
-WAITING_MAX = 1024
+CHALLENGES_MAX = 1024
 """Maximum number of pending challenges. On overflow, the oldest is dropped."""
 
 PINGS_MAX = 3
@@ -54,14 +54,14 @@ class Challenge:
     """See `Update.source`."""
     cause: str
     """How this node learned of the record, for the log."""
-    pings: int
+    pings_left: int
     """Remaining ping attempts."""
-    stream: bool
+    may_use_tcp: bool
     """True if the challenge may fall back to TCP."""
 
 
 @attrs.define(eq=False)
-class Introductions:
+class MemberVerifier:
     """Holds untrusted member records until their subjects confirm them."""
 
     _local: MachineState
@@ -76,11 +76,11 @@ class Introductions:
     """Challenge numbers by (name, identity, address)."""
     _streams: set[int] = attrs.field(factory=set)
 
-    def hear(self, message: Message) -> None:
+    def receive_updates(self, message: Message) -> None:
         """Apply a datagram's trusted updates, and challenge or drop the rest."""
         local = self._local
         origin = message.origin
-        is_member = local.skips_verification or self.knows(origin)
+        is_member = local.skips_verification or self.is_known_member(origin)
         cause = f"told by {origin.name}"
         for update in message.updates:
             # Without a secret, an unknown sender may report only its own record.
@@ -90,33 +90,41 @@ class Introductions:
                 local.add_count("bad_member")
             elif local.stopped:
                 continue
-            elif local.skips_verification or self.accepts(update, cause, member=is_member):
-                self.learn(update, cause)
+            elif local.skips_verification or self.admit_or_challenge(
+                update, cause, from_member=is_member
+            ):
+                self.apply_update(update, cause)
 
-    def learn(self, update: Update, cause: str, *, exchange: bool = False) -> None:
+    def apply_update(self, update: Update, cause: str, *, exchange: bool = False) -> None:
         """Apply a trusted record. `exchange` is True if it came from a full state exchange."""
         if not self._lineages.admit_record(update.member):
             self._local.add_count("other_cluster")
         elif update.member.name == self._local.me.name:
             self._refutation.handle_evidence(update.member, cause)
         else:
-            self._liveness.learn(update, cause, exchange=exchange)
+            self._liveness.apply_update(update, cause, exchange=exchange)
 
-    def knows(self, origin: MemberId) -> bool:
+    def is_known_member(self, origin: MemberId) -> bool:
         """Return True if a message claims to come from a known member."""
-        local_record = self._held(origin.name)
+        local_record = self._find_record(origin.name)
         return local_record is not None and local_record.identity == origin.identity
 
-    def accepts(
-        self, update: Update, cause: str, *, member: bool, asked: bool = False, stream: bool = False
+    def admit_or_challenge(
+        self,
+        update: Update,
+        cause: str,
+        *,
+        from_member: bool,
+        is_response: bool = False,
+        may_use_tcp: bool = False,
     ) -> bool:
         """Return True if a record can be trusted now; otherwise challenge its subject if possible.
 
-        `member`: a known member sent the record. `asked`: it is a response to this node's request.
-        `stream`: the challenge may use TCP.
+        `member`: a known member sent the record. `is_response`: it is a response to this node's request.
+        `may_use_tcp`: the challenge may use TCP.
         """
         record = update.member
-        local_record = self._held(update.member.name)
+        local_record = self._find_record(update.member.name)
         if local_record is not None:
             is_same_node = (record.identity, record.address) == (
                 local_record.identity,
@@ -132,21 +140,21 @@ class Introductions:
             # Without a newer incarnation, a record can only worsen the liveness, which any known
             # member may report.
             if record.claim <= local_record.claim:
-                return member and (is_same_node or record.claim < local_record.claim)
+                return from_member and (is_same_node or record.claim < local_record.claim)
             if (
                 is_same_node
-                and member
+                and from_member
                 and record.incarnation - local_record.incarnation <= LEAP_MAX
             ):
                 return True
         if record.is_running:
-            self._ask(update, cause, member=member, stream=stream)
+            self._start_challenge(update, cause, from_member=from_member, may_use_tcp=may_use_tcp)
         # A dead or stopped member cannot confirm, so trust the node that was queried. A new node
         # needs its predecessor's incarnation too, which every replacement has raised.
-        is_own_claim = local_record is self._local.me and self._local.claimed
-        return asked and not record.is_running and not is_own_claim
+        is_own_claim = local_record is self._local.me and self._local.has_claimed_name
+        return is_response and not record.is_running and not is_own_claim
 
-    def ack(self, origin: MemberId, number: int) -> bool:
+    def handle_ack(self, origin: MemberId, number: int) -> bool:
         """Handle an ack. Return False if it matches no pending challenge."""
         challenge = self._challenges.get(number)
         if challenge is None:
@@ -154,75 +162,81 @@ class Introductions:
         member = challenge.member
         if (origin.name, origin.identity) == (member.name, member.identity):
             if origin.incarnation >= member.incarnation:
-                self._answered(number)
+                self._accept_record(number)
             else:
-                self._ask_again(number)
+                self._retry_challenge(number)
         return True
 
-    def streamed(self, number: int, outcome: Outcome) -> None:
+    def handle_tcp_outcome(self, number: int, outcome: ProbeOutcome) -> None:
         """Handle the outcome of a TCP challenge."""
         self._streams.discard(number)
         if number in self._challenges:
             if outcome == "answered":
-                self._answered(number)
+                self._accept_record(number)
             else:
-                self._forget(number)
+                self._drop_challenge(number)
 
-    def _ask_again(self, number: int) -> None:
+    def _retry_challenge(self, number: int) -> None:
         """Retry an unanswered challenge, or drop the record after the last attempt."""
         challenge = self._challenges[number]
-        if challenge.pings > 0:
+        if challenge.pings_left > 0:
             self._ping(number, challenge)
-        elif challenge.stream and len(self._streams) < STREAMS_MAX and number not in self._streams:
+        elif (
+            challenge.may_use_tcp
+            and len(self._streams) < STREAMS_MAX
+            and number not in self._streams
+        ):
             self._streams.add(number)
             self._local.effects.append(ProbeByStream(challenge.member, number))
-            self._wait(number, self._local.settings.probe_interval)
+            self._schedule_retry(number, self._local.settings.probe_interval)
         else:
-            self._forget(number)
+            self._drop_challenge(number)
 
-    def _held(self, name: str) -> MemberRecord | None:
+    def _find_record(self, name: str) -> MemberRecord | None:
         return self._local.me if name == self._local.me.name else self._table.find_record(name)
 
-    def _ask(self, update: Update, cause: str, *, member: bool, stream: bool) -> None:
+    def _start_challenge(
+        self, update: Update, cause: str, *, from_member: bool, may_use_tcp: bool
+    ) -> None:
         record = update.member
-        number = self._numbers.get(_confirmed_parts(record))
+        number = self._numbers.get(_challenge_key(record))
         if number is not None:
             challenge = self._challenges[number]
-            challenge.stream = challenge.stream or stream
+            challenge.may_use_tcp = challenge.may_use_tcp or may_use_tcp
             if record.claim > challenge.member.claim:
                 challenge.member = record
             return
-        if len(self._challenges) >= WAITING_MAX:
+        if len(self._challenges) >= CHALLENGES_MAX:
             self._local.add_count("hearsay")
-            self._forget(next(iter(self._challenges)))
+            self._drop_challenge(next(iter(self._challenges)))
         number = self._local.rng.getrandbits(32)
-        pings = PINGS_MAX if member else 1
-        challenge = Challenge(record, update.source, cause, pings, stream)
+        pings = PINGS_MAX if from_member else 1
+        challenge = Challenge(record, update.source, cause, pings, may_use_tcp)
         self._challenges[number] = challenge
-        self._numbers[_confirmed_parts(record)] = number
+        self._numbers[_challenge_key(record)] = number
         self._ping(number, challenge)
 
     def _ping(self, number: int, challenge: Challenge) -> None:
-        challenge.pings -= 1
+        challenge.pings_left -= 1
         member = challenge.member
         ping = Ping(self._local.origin, number, member.name, member.identity)
         self._disseminator.send(member.address, ping)
-        self._wait(number, self._local.settings.probe_timeout)
+        self._schedule_retry(number, self._local.settings.probe_timeout)
 
-    def _wait(self, number: int, seconds: float) -> None:
-        self._local.timers.set((self._ask_again, number), self._local.now + seconds)
+    def _schedule_retry(self, number: int, seconds: float) -> None:
+        self._local.timers.set((self._retry_challenge, number), self._local.now + seconds)
 
-    def _answered(self, number: int) -> None:
+    def _accept_record(self, number: int) -> None:
         challenge = self._challenges[number]
-        self._forget(number)
+        self._drop_challenge(number)
         alive_record = challenge.member.with_liveness(Liveness.ALIVE)
-        self.learn(Update(alive_record, challenge.source), challenge.cause)
+        self.apply_update(Update(alive_record, challenge.source), challenge.cause)
 
-    def _forget(self, number: int) -> None:
+    def _drop_challenge(self, number: int) -> None:
         challenge = self._challenges.pop(number)
-        del self._numbers[_confirmed_parts(challenge.member)]
-        self._local.timers.cancel((self._ask_again, number))
+        del self._numbers[_challenge_key(challenge.member)]
+        self._local.timers.cancel((self._retry_challenge, number))
 
 
-def _confirmed_parts(member: MemberRecord) -> tuple[str, int, str]:
+def _challenge_key(member: MemberRecord) -> tuple[str, int, str]:
     return (member.name, member.identity, member.address)

@@ -20,7 +20,7 @@ import attrs
 from dynamo.bounds import backoff
 from dynamo.kernel.gossip.swim.dissemination import Disseminator
 from dynamo.kernel.gossip.swim.effects import ExchangeState, OperatorNotice
-from dynamo.kernel.gossip.swim.introductions import Introductions
+from dynamo.kernel.gossip.swim.introductions import MemberVerifier
 from dynamo.kernel.gossip.swim.lineages import Lineages
 from dynamo.kernel.gossip.swim.liveness_rules import LivenessRules
 from dynamo.kernel.gossip.swim.member import (
@@ -30,7 +30,7 @@ from dynamo.kernel.gossip.swim.member import (
     Update,
     validation_error,
 )
-from dynamo.kernel.gossip.swim.member_table import Entry, MemberTable
+from dynamo.kernel.gossip.swim.member_table import MemberEntry, MemberTable
 from dynamo.kernel.gossip.swim.messages import State
 from dynamo.kernel.gossip.swim.probing import Prober
 from dynamo.kernel.gossip.swim.refutation import Refutation
@@ -38,7 +38,7 @@ from dynamo.kernel.gossip.swim.remembered import RememberedMembers
 from dynamo.kernel.gossip.swim.state import MachineState
 from dynamo.kernel.hosts import host_of, index_of, is_first
 
-SEEK_GROWTH_MAX = 4
+JOIN_BACKOFF_MAX = 4
 """The wait between two attempts to join grows up to this many times `seed_interval`."""
 
 SEEDS_AT_ONCE = 3
@@ -64,15 +64,15 @@ class Joiner:
     _liveness: LivenessRules
     _refutation: Refutation
     _prober: Prober
-    _introductions: Introductions
+    _verifier: MemberVerifier
     _lineages: Lineages
     _seeds: dict[str, str] = attrs.field(factory=dict)
     """The seeds' addresses, each with the name of the member that answered there, or ""."""
     _has_all_seeds: bool = True
     """False while the host name of a seed is unresolved."""
-    _wait: float = 0.0
+    _join_delay_s: float = 0.0
     """Seconds until the next attempt to join."""
-    _tried: dict[str, float] = attrs.field(factory=dict)
+    _last_attempt_at: dict[str, float] = attrs.field(factory=dict)
     """Last reconnect attempt, by name of a down member or by address of an unresponsive seed."""
     _unknown_sender_at: float = float("-inf")
     """When this node last started a push-pull with an unknown sender, for rate limiting."""
@@ -84,25 +84,27 @@ class Joiner:
     def start(self, seeds: Iterable[str], remembered: RememberedMembers, is_complete: bool) -> None:
         """Start cluster discovery, or bootstrap a new cluster if there is nobody to contact."""
         local = self._local
-        self._wait = local.settings.seed_interval
-        self._is_new = not local.claimed
+        self._join_delay_s = local.settings.seed_interval
+        self._is_new = not local.has_claimed_name
         self._seeds = {seed: "" for seed in seeds if seed != local.me.address}
         self._has_all_seeds = is_complete
         for member in remembered.presumed_down:
-            self._liveness.remember(member)
+            self._liveness.restore_member(member)
         self._table.remembered.update((member.name, member) for member in remembered.presumed_up)
-        if local.claimed:
-            self._refutation.claim()
+        if local.has_claimed_name:
+            self._refutation.claim_name()
         if self._table.remembered:
             local.timers.set(
-                (self._add_unmentioned,), local.now + local.settings.remembered_timeout
+                (self._restore_unreported,), local.now + local.settings.remembered_timeout
             )
         self._bootstrap_if_alone()
         if not self.joined:
             self._attempt_join()
         # Nodes that start together should not exchange their states in step.
         jitter = local.rng.uniform(0.5, 1)
-        local.timers.set((self._exchange,), local.now + jitter * local.settings.exchange_interval)
+        local.timers.set(
+            (self._start_exchange,), local.now + jitter * local.settings.exchange_interval
+        )
         local.timers.set((self._reconnect,), local.now + jitter * local.settings.reconnect_interval)
 
     def update_seeds(self, seeds: Iterable[str], is_complete: bool) -> None:
@@ -117,7 +119,7 @@ class Joiner:
         self._bootstrap_if_alone()
 
     def stop(self) -> None:
-        for callback in (self._attempt_join, self._exchange, self._reconnect):
+        for callback in (self._attempt_join, self._start_exchange, self._reconnect):
             self._local.timers.cancel((callback,))
 
     def _attempt_join(self) -> None:
@@ -132,12 +134,16 @@ class Joiner:
         addresses.pop(local.me.address, None)
         for address in local.rng.sample(list(addresses), min(SEEDS_AT_ONCE, len(addresses))):
             local.effects.append(ExchangeState(address))
-        local.timers.set((self._attempt_join,), local.now + self._wait * local.rng.uniform(0.75, 1))
+        local.timers.set(
+            (self._attempt_join,), local.now + self._join_delay_s * local.rng.uniform(0.75, 1)
+        )
         # No backoff while this node's name is contested, or if the seed is the local primary.
-        if not self._refutation.contested and is_first(local.me.name):
-            self._wait = backoff(1, self._wait, SEEK_GROWTH_MAX * local.settings.seed_interval)
+        if not self._refutation.is_contested and is_first(local.me.name):
+            self._join_delay_s = backoff(
+                1, self._join_delay_s, JOIN_BACKOFF_MAX * local.settings.seed_interval
+            )
 
-    def exchanged(self, remote: State, peer_address: str | None) -> None:
+    def handle_exchange(self, remote: State, peer_address: str | None) -> None:
         """Merge a peer's full state. `peer_address` is the address contacted, or None if the peer
         initiated."""
         local = self._local
@@ -160,23 +166,23 @@ class Joiner:
             return
         if _is_uninvited(local.origin, remote.members) or _is_uninvited(remote.origin, [local.me]):
             return
-        if self._is_as_new(remote) or not self._admit(remote, peer_address):
+        if self._is_unjoined_sibling(remote) or not self._admit_peer(remote, peer_address):
             return
         # Without a secret, second-hand reports about the name's holder may not be trusted yet.
         has_live_holder = any(m.name == local.me.name and m.is_running for m in remote.members)
-        self._refutation.contested = self._refutation.contested and has_live_holder
+        self._refutation.is_contested = self._refutation.is_contested and has_live_holder
         self._merge_state(remote, peer_address)
         if peer_address is not None and not local.stopped:
-            self._answered(remote.origin, peer_address)
-        self.joined = self.joined or (local.claimed and not local.stopped)
-        if local.claimed and local.me.layout:
+            self._handle_response(remote.origin, peer_address)
+        self.joined = self.joined or (local.has_claimed_name and not local.stopped)
+        if local.has_claimed_name and local.me.layout:
             self._refutation.may_replace = False
 
     def is_merge_seed(self, address: str | None) -> bool:
         """Return True for a seed whose address has never belonged to this node's cluster."""
         return address in self._seeds and address not in self._local.addresses
 
-    def _admit(self, remote: State, peer_address: str | None) -> bool:
+    def _admit_peer(self, remote: State, peer_address: str | None) -> bool:
         """Return True if the peer belongs to this cluster or may merge with it. Else report it."""
         local = self._local
         sender = remote.sender
@@ -193,17 +199,19 @@ class Joiner:
             local.remember_address(peer_address)
         return True
 
-    def _exchange(self) -> None:
+    def _start_exchange(self) -> None:
         """Start a full exchange with a random live member."""
         local = self._local
-        running_count = self._table.running
+        running_count = self._table.running_count
         scale = exchange_scale(running_count)
         if not is_first(local.me.name):
             # Secondary processes exchange less often, so per-process cost does not grow with their
             # number.
-            scale = max(scale, 2 * running_count // self._table.hosts_running(local.me.name))
+            scale = max(scale, 2 * running_count // self._table.count_running_hosts(local.me.name))
         interval_s = local.settings.exchange_interval * scale
-        local.timers.set((self._exchange,), local.now + interval_s * local.rng.uniform(0.9, 1.1))
+        local.timers.set(
+            (self._start_exchange,), local.now + interval_s * local.rng.uniform(0.9, 1.1)
+        )
         for entry in self._table.sample(1, lambda e: e.member.liveness is Liveness.ALIVE):
             self._push_pull(entry)
 
@@ -218,33 +226,35 @@ class Joiner:
             return
         # Members that lost the same peers should not all try the same one first.
         local.rng.shuffle(candidates)
-        target = min(candidates, key=lambda candidate: self._tried.get(candidate, float("-inf")))
-        self._tried = {
+        target = min(
+            candidates, key=lambda candidate: self._last_attempt_at.get(candidate, float("-inf"))
+        )
+        self._last_attempt_at = {
             candidate: attempted_at
-            for candidate, attempted_at in self._tried.items()
+            for candidate, attempted_at in self._last_attempt_at.items()
             if candidate in down_members or candidate in seeds
         }
-        self._tried[target] = local.now
+        self._last_attempt_at[target] = local.now
         if target in down_members:
             self._prober.ping(down_members[target])
             self._push_pull(down_members[target])
         else:
             local.effects.append(ExchangeState(target))
 
-    def _add_unmentioned(self) -> None:
+    def _restore_unreported(self) -> None:
         """Add persisted members that no peer has reported since startup, as suspects if they were
         up."""
         for _, member in sorted(self._table.remembered.items()):
-            self._liveness.remember(member)
+            self._liveness.restore_member(member)
 
-    def meet(self, origin: MemberId, sender: str) -> None:
+    def sync_with_sender(self, origin: MemberId, sender: str) -> None:
         """Start a push-pull with an unknown member or incarnation, at most once per
         `seed_interval`."""
         if self._local.now - self._unknown_sender_at >= self._local.settings.seed_interval:
             self._unknown_sender_at = self._local.now
             self._local.effects.append(ExchangeState(sender, origin.name))
 
-    def _is_as_new(self, remote: State) -> bool:
+    def _is_unjoined_sibling(self, remote: State) -> bool:
         """Return True if the peer is another new process of this host that has not joined either.
 
         Both may already have claimed their names after gossip about their predecessors.
@@ -256,7 +266,7 @@ class Joiner:
         has_layout = any(member.name == peer and member.layout for member in remote.members)
         return not has_layout and (is_first(me) or not _is_invited(me, remote.members))
 
-    def _push_pull(self, entry: Entry) -> None:
+    def _push_pull(self, entry: MemberEntry) -> None:
         self._local.effects.append(ExchangeState(entry.member.address, entry.member.name))
 
     def _should_reconnect(self, member: MemberRecord) -> bool:
@@ -272,8 +282,10 @@ class Joiner:
         cause = f"told by {remote.origin.name}"
         is_trusted = self._local.skips_verification
         # If this node chose to ask this peer, it believes what the peer says of itself.
-        is_known_peer = not is_trusted and peer_address is not None and self._is_known(peer_address)
-        is_member = is_known_peer or self._introductions.knows(remote.origin)
+        is_known_peer = (
+            not is_trusted and peer_address is not None and self._is_known_address(peer_address)
+        )
+        is_member = is_known_peer or self._verifier.is_known_member(remote.origin)
 
         def admit_record(member: MemberRecord) -> bool:
             is_self_report = member.name == remote.origin.name
@@ -281,12 +293,12 @@ class Joiner:
                 return True  # The peer has just answered at this address.
             update = Update(member, remote.origin.name)
             is_response = is_member and peer_address is not None
-            return (is_self_report or is_member) and self._introductions.accepts(
+            return (is_self_report or is_member) and self._verifier.admit_or_challenge(
                 update,
                 cause,
-                member=is_member,
-                asked=is_response,
-                stream=is_self_report or is_response,
+                from_member=is_member,
+                is_response=is_response,
+                may_use_tcp=is_self_report or is_response,
             )
 
         for member in remote.members:
@@ -295,27 +307,29 @@ class Joiner:
             if validation_error(member):
                 self._local.add_count("bad_member")
             elif is_trusted or admit_record(member):
-                self._introductions.learn(Update(member, remote.origin.name), cause, exchange=True)
+                self._verifier.apply_update(
+                    Update(member, remote.origin.name), cause, exchange=True
+                )
 
-    def _is_known(self, address: str) -> bool:
+    def _is_known_address(self, address: str) -> bool:
         """Return True if the address belongs to a seed, or to a current or persisted member."""
         if address in self._seeds:
             return True
         members = [*self._table.remembered.values(), *(entry.member for entry in self._table)]
         return any(member.address == address for member in members)
 
-    def _answered(self, origin: MemberId, peer_address: str) -> None:
+    def _handle_response(self, origin: MemberId, peer_address: str) -> None:
         local = self._local
         entry = self._table.get(origin.name)
         if entry is not None and entry.member.identity == origin.identity:
             self._prober.record_probe_response(entry)
         if peer_address in self._seeds:
             self._seeds[peer_address] = origin.name
-        if self._refutation.contested:
-            self._wait = local.settings.seed_interval
+        if self._refutation.is_contested:
+            self._join_delay_s = local.settings.seed_interval
         # The peer's state named no live holder of this node's name, so the name can be claimed.
-        elif not local.claimed:
-            self._refutation.claim()
+        elif not local.has_claimed_name:
+            self._refutation.claim_name()
             local.effects.append(ExchangeState(peer_address, origin.name))
 
     def _bootstrap_if_alone(self) -> None:
@@ -328,8 +342,8 @@ class Joiner:
             and is_alone
             and is_first(self._local.me.name)
         ):
-            if not self._local.claimed:
-                self._refutation.claim()
+            if not self._local.has_claimed_name:
+                self._refutation.claim_name()
             self.joined = True
             self._lineages.is_seeking = False
 

@@ -35,7 +35,7 @@ class Lineages:
         self.is_seeking = True
         """True until a cluster has answered this node, or it has bootstrapped one."""
 
-    def admits(self, lineage: int) -> bool:
+    def is_admitted(self, lineage: int) -> bool:
         """Return True if nodes of this lineage are members. 0 is unknown, and always admitted."""
         local_lineage = self._local.me.lineage
         if lineage in (0, local_lineage) or lineage in self._admitted:
@@ -48,7 +48,7 @@ class Lineages:
 
     def admit_record(self, member: MemberRecord) -> bool:
         """Admit the lineage of a known member. Return True if the record counts."""
-        if not self.admits(member.lineage):
+        if not self.is_admitted(member.lineage):
             local_record = self._local.table.find_record(member.name)
             if (
                 local_record is None

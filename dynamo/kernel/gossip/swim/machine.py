@@ -33,12 +33,12 @@ from dynamo.kernel.gossip.swim.effects import (
     Effect,
     GossipStopped,
     OperatorNotice,
-    Reminded,
     ReminderEnded,
+    ReminderReceived,
     SendDatagram,
 )
 from dynamo.kernel.gossip.swim.indirect_probing import IndirectProbes
-from dynamo.kernel.gossip.swim.introductions import Introductions
+from dynamo.kernel.gossip.swim.introductions import MemberVerifier
 from dynamo.kernel.gossip.swim.joining import Joiner
 from dynamo.kernel.gossip.swim.lineages import Lineages
 from dynamo.kernel.gossip.swim.liveness_rules import LivenessRules
@@ -46,9 +46,9 @@ from dynamo.kernel.gossip.swim.member import (
     Liveness,
     MemberId,
     MemberRecord,
-    check,
+    validate_member,
 )
-from dynamo.kernel.gossip.swim.member_table import Entry, MemberTable
+from dynamo.kernel.gossip.swim.member_table import MemberEntry, MemberTable
 from dynamo.kernel.gossip.swim.messages import (
     Ack,
     GossipMessage,
@@ -58,9 +58,9 @@ from dynamo.kernel.gossip.swim.messages import (
     PingRequest,
     Reminder,
     State,
-    size,
+    encoded_size,
 )
-from dynamo.kernel.gossip.swim.probing import Outcome, Prober
+from dynamo.kernel.gossip.swim.probing import ProbeOutcome, Prober
 from dynamo.kernel.gossip.swim.refutation import Refutation
 from dynamo.kernel.gossip.swim.remembered import RememberedMembers
 from dynamo.kernel.gossip.swim.reminders import Reminders
@@ -88,7 +88,7 @@ class SwimMachine:
         `secret` is True if messages are authenticated with a shared secret. `reclaims_name` lets a
         replaced data directory take its name back.
         """
-        check(me)
+        validate_member(me)
         awareness = Awareness(settings.awareness_max if settings.lifeguard else 1)
         me = me.with_incarnation(me.incarnation, Liveness.ALIVE)
         self._table = table = MemberTable(rng)
@@ -102,8 +102,8 @@ class SwimMachine:
         self._reminders = Reminders(*components, self._liveness)
         self.lineages = Lineages(local)
         rules = (self._liveness, self._refutation)
-        self._introductions = Introductions(*components, *rules, self.lineages)
-        self._joiner = Joiner(*components, *rules, self._prober, self._introductions, self.lineages)
+        self._verifier = MemberVerifier(*components, *rules, self.lineages)
+        self._joiner = Joiner(*components, *rules, self._prober, self._verifier, self.lineages)
         self.remembered = RememberedMembers(me.name, remembered)
         local.addresses.update(dict.fromkeys(addresses))
         if me.lineage:
@@ -135,10 +135,10 @@ class SwimMachine:
     @property
     def reminder_s(self) -> float:
         """The maximum duration of `remind`, including retries."""
-        return reminders.SENT_MAX * reminders.step_s(self._local.settings)
+        return reminders.TRANSMISSIONS_MAX * reminders.retransmit_interval_s(self._local.settings)
 
     @property
-    def pending(self) -> int:
+    def pending_updates(self) -> int:
         """The number of updates that still have to be gossiped."""
         return len(self._disseminator.rumours)
 
@@ -160,7 +160,9 @@ class SwimMachine:
 
     def blocked_members(self) -> frozenset[str]:
         """Return the names of running members that answer over TCP but not over UDP."""
-        return frozenset(e.member.name for e in self._table if e.blocked and e.member.is_running)
+        return frozenset(
+            e.member.name for e in self._table if e.is_udp_blocked and e.member.is_running
+        )
 
     def state(self, address: str | None = None) -> State:
         """Return all member records, for a full state exchange with the node at `address`."""
@@ -194,14 +196,14 @@ class SwimMachine:
         if not self._enter_call(now):
             return []
         self._local.add_count("received")
-        self._introductions.hear(message)
+        self._verifier.receive_updates(message)
         if not self._local.stopped:
-            self._answer(sender, message)
+            self._dispatch_message(sender, message)
         return self._leave_call()
 
     def tick(self, now: float, silence_grace_s: float = 0.0) -> list[Effect]:
         """Run all timers that are due. Load may currently delay a response by `silence_grace_s`."""
-        self._local.patience_s = silence_grace_s
+        self._local.silence_grace_s = silence_grace_s
         if not self._enter_call(now):
             return []
         while not self._local.stopped and (key := self._local.timers.pop_due(now)):
@@ -214,14 +216,14 @@ class SwimMachine:
     ) -> list[Effect]:
         """Merge a peer's full state. `peer_address` is None if the peer initiated the exchange."""
         if self._enter_call(now):
-            self._joiner.exchanged(remote, peer_address)
+            self._joiner.handle_exchange(remote, peer_address)
         return self._leave_call()
 
-    def stream_probe_ended(self, now: float, number: int, outcome: Outcome) -> list[Effect]:
+    def stream_probe_ended(self, now: float, number: int, outcome: ProbeOutcome) -> list[Effect]:
         """Handle the outcome of the `ProbeByStream` with this number."""
         if self._enter_call(now):
-            self._prober.streamed(number, outcome)
-            self._introductions.streamed(number, outcome)
+            self._prober.handle_tcp_outcome(number, outcome)
+            self._verifier.handle_tcp_outcome(number, outcome)
         return self._leave_call()
 
     def report_request(self, now: float, name: str, ok: bool) -> list[Effect]:
@@ -251,10 +253,10 @@ class SwimMachine:
             self._local.effects.append(ReminderEnded(number))
         return self._leave_call()
 
-    def complain(self, now: float, name: str) -> list[Effect]:
+    def report_unreachable(self, now: float, name: str) -> list[Effect]:
         """Tell a member that this node cannot reach its TCP port."""
         if self._enter_call(now):
-            self._reminders.complain(name)
+            self._reminders.report_unreachable(name)
         return self._leave_call()
 
     def update_description(self, now: float, **changes: Any) -> list[Effect]:
@@ -262,14 +264,14 @@ class SwimMachine:
 
         Raises `TooLarge` or `BadRequest` if the new record is not valid.
         """
-        new_record = check(msgspec.structs.replace(self._local.me, **changes))
+        new_record = validate_member(msgspec.structs.replace(self._local.me, **changes))
         if self._enter_call(now) and new_record != self._local.me:
             if new_record.lineage != self._local.me.lineage:
                 self.lineages.admit(self._local.me.lineage)  # Its other members follow.
                 self._local.remember_address(new_record.address)
             self._local.me = new_record
-            if self._local.claimed:
-                self._refutation.claim()
+            if self._local.has_claimed_name:
+                self._refutation.claim_name()
         return self._leave_call()
 
     def announce_stop(self, now: float) -> list[Effect]:
@@ -286,7 +288,7 @@ class SwimMachine:
             self._disseminator.retransmit_limit, lambda e: e.member.is_running
         ):
             self._disseminator.send_record(entry.member.address, local.me)
-        linger_s = local.settings.leave_linger if self._table.running > 1 else 0
+        linger_s = local.settings.leave_linger if self._table.running_count > 1 else 0
         local.timers.set((local.stop, GossipStopped("left")), now + linger_s)
         return self._leave_call()
 
@@ -305,7 +307,7 @@ class SwimMachine:
         local.now = max(now, local.now)
         if local.settings.lifeguard and lateness_s > local.settings.stall_min:
             local.timers.postpone_all(lateness_s)
-            self._liveness.shift(lateness_s)
+            self._liveness.postpone_suspicions(lateness_s)
             local.add_count("stalls")
             if lateness_s > local.settings.probe_timeout:
                 local.awareness.change_by(1)
@@ -318,7 +320,7 @@ class SwimMachine:
         effects, local.effects = local.effects, []
         return effects
 
-    def _answer(self, sender: str, message: Message) -> None:
+    def _dispatch_message(self, sender: str, message: Message) -> None:
         origin = message.origin
         entry = self._table.get(origin.name)
         is_same_identity = entry is not None and entry.member.identity == origin.identity
@@ -328,7 +330,9 @@ class SwimMachine:
                 if isinstance(message, Reminder):
                     if not self._local.secret and sender_entry is None:
                         return  # Unknown senders must not trigger catch-up work.
-                    self._local.effects.append(Reminded(origin.name, message.is_unreachable))
+                    self._local.effects.append(
+                        ReminderReceived(origin.name, message.is_unreachable)
+                    )
                 ack = Ack(self._local.origin, message.number)
                 is_known_address = (
                     sender_entry is not None and sender_entry.member.address == sender
@@ -338,56 +342,58 @@ class SwimMachine:
                 if (
                     self._local.secret
                     or is_known_address
-                    or self._sent_to(sender) + size(ack) <= size(message)
+                    or self._bytes_queued_for(sender) + encoded_size(ack) <= encoded_size(message)
                 ):
                     self._disseminator.send(sender, ack, sender_entry)
             case PingRequest():
                 if self._local.secret or sender_entry is not None:
-                    self._relays.request(sender, message)
+                    self._relays.handle_request(sender, message)
             case Ack():
                 number = message.number
                 if not (
-                    self._reminders.ack(origin, number)
-                    or self._prober.ack(origin, number)
-                    or self._introductions.ack(origin, number)
+                    self._reminders.handle_ack(origin, number)
+                    or self._prober.handle_ack(origin, number)
+                    or self._verifier.handle_ack(origin, number)
                 ):
-                    self._relays.ack(origin, number)
+                    self._relays.handle_ack(origin, number)
             case Nack():
-                self._prober.nack(origin, message.number)
+                self._prober.handle_nack(origin, message.number)
             case GossipMessage():
                 pass
             case _:
                 assert_never(message)
-        self._compare_claim(sender, origin, entry, answered=isinstance(message, Ping))
+        self._compare_claim(sender, origin, entry, was_acked=isinstance(message, Ping))
 
-    def _sent_to(self, address: str) -> int:
+    def _bytes_queued_for(self, address: str) -> int:
         """Return the bytes queued for an address while handling the current event."""
         datagrams = (e for e in self._local.effects if isinstance(e, SendDatagram))
-        return sum(size(datagram.message) for datagram in datagrams if datagram.address == address)
+        return sum(
+            encoded_size(datagram.message) for datagram in datagrams if datagram.address == address
+        )
 
     def _compare_claim(
-        self, sender: str, origin: MemberId, entry: Entry | None, answered: bool
+        self, sender: str, origin: MemberId, entry: MemberEntry | None, was_acked: bool
     ) -> None:
         """Reconcile the sender's incarnation and identity with the local record.
 
         A newer sender triggers a full state exchange. A superseded or dead sender is notified.
-        `answered` means that an ack has already carried the dead status.
+        `was_acked` means that an ack has already carried the dead status.
         """
         local = self._local
         if origin.name == local.me.name:
-            if origin.identity != local.me.identity and local.claimed:
-                self._correct(sender, origin, local.me)
+            if origin.identity != local.me.identity and local.has_claimed_name:
+                self._send_correction(sender, origin, local.me)
         elif local.is_stopping:
             return
         elif entry is None or (origin.incarnation, origin.identity) > entry.member.claim:
-            self._joiner.meet(origin, sender)
-        elif local.now - entry.told >= local.settings.gossip_interval and (
-            entry.member.identity != origin.identity or not (entry.member.is_running or answered)
+            self._joiner.sync_with_sender(origin, sender)
+        elif local.now - entry.notified_at >= local.settings.gossip_interval and (
+            entry.member.identity != origin.identity or not (entry.member.is_running or was_acked)
         ):
-            entry.told = local.now
-            self._correct(sender, origin, entry.member)
+            entry.notified_at = local.now
+            self._send_correction(sender, origin, entry.member)
 
-    def _correct(self, sender: str, origin: MemberId, member: MemberRecord) -> None:
+    def _send_correction(self, sender: str, origin: MemberId, member: MemberRecord) -> None:
         """Send a stale sender the local record for its name.
 
         Without a secret, the source address may be forged. To prevent amplification, the record
@@ -398,7 +404,7 @@ class SwimMachine:
         elif origin.identity == member.identity:
             self._disseminator.send_record(member.address, member)
         else:
-            self._joiner.meet(origin, sender)
+            self._joiner.sync_with_sender(origin, sender)
 
     def _reap(self) -> None:
         local = self._local

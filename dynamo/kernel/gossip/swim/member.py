@@ -55,7 +55,7 @@ class Liveness(IntEnum):
     LEFT = 3
 
     @property
-    def word(self) -> str:
+    def label(self) -> str:
         """The display name, such as "alive"."""
         return self.name.lower()
 
@@ -176,12 +176,12 @@ def with_disks_digest(meta: bytes, digest: int) -> bytes:
 
 def is_name(name: str) -> bool:
     """Return True if a name is short enough to be gossiped."""
-    return _fits(name, NAME_BYTES_MAX)
+    return _fits_in_bytes(name, NAME_BYTES_MAX)
 
 
 def is_address(address: str) -> bool:
     """Return True if an address is short enough to be gossiped."""
-    return _fits(address, ADDRESS_BYTES_MAX)
+    return _fits_in_bytes(address, ADDRESS_BYTES_MAX)
 
 
 def validation_error(member: MemberRecord) -> str:
@@ -208,11 +208,11 @@ def validation_error(member: MemberRecord) -> str:
     return ""
 
 
-def _fits(text: str, limit: int) -> bool:
+def _fits_in_bytes(text: str, limit: int) -> bool:
     return 4 * len(text) <= limit or len(text.encode()) <= limit
 
 
-def check(member: MemberRecord) -> MemberRecord:
+def validate_member(member: MemberRecord) -> MemberRecord:
     """Return the record if it may be published. Raise `TooLarge` or `BadRequest` if not."""
     reason = validation_error(member)
     if len(member.meta) > META_BYTES_MAX:

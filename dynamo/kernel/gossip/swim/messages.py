@@ -109,6 +109,6 @@ class State(msgspec.Struct, frozen=True, array_like=True):
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def size(value: Message | Update) -> int:
+def encoded_size(value: Message | Update) -> int:
     """Return the encoded size of a message or an update in bytes."""
     return len(_encode(value))

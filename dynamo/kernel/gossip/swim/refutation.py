@@ -28,12 +28,12 @@ class Refutation:
         self.may_replace = may_replace
         """True while this node may take its name from another data directory of its cluster."""
         self._disseminator = disseminator
-        self.contested = False
+        self.is_contested = False
         """True while this node waits for a live member to release its name."""
-        self._objected = self._clone_checked_at = float("-inf")
+        self._objected_at = self._clone_checked_at = float("-inf")
         """When this node last asserted its name, and last checked for a clone (rate limits)."""
 
-    def claim(self) -> None:
+    def claim_name(self) -> None:
         """Increment this node's incarnation and broadcast its record."""
         self._local.raise_incarnation(self._local.me.incarnation + 1)
         self._announce_claim()
@@ -46,21 +46,21 @@ class Refutation:
         elif record.identity == self._local.me.identity:
             self._refute(record, cause)
         elif record.claim > self._local.me.claim:
-            self._yield_to(record)
-        elif self._local.claimed:
+            self._handle_rival(record)
+        elif self._local.has_claimed_name:
             self._local.add_count("name_conflicts")
-            self._object_to(record)
+            self._assert_name(record)
 
     def _give_up(self) -> None:
         """Stop, because another member has held the name beyond `name_conflict_timeout`."""
-        if not self._local.claimed:
+        if not self._local.has_claimed_name:
             self._local.stop(GossipStopped("name_taken"))
 
-    def _object_to(self, rival: MemberRecord) -> None:
+    def _assert_name(self, rival: MemberRecord) -> None:
         """Assert this node's name to the cluster, and to a rival with lower precedence."""
         local = self._local
-        if local.now - self._objected >= local.settings.gossip_interval:
-            self._objected = local.now
+        if local.now - self._objected_at >= local.settings.gossip_interval:
+            self._objected_at = local.now
             self._disseminator.broadcast_self()
             if rival.address != local.me.address:
                 self._send_own_record(rival.address)
@@ -79,7 +79,7 @@ class Refutation:
         if not local.is_stopping:
             local.awareness.change_by(1)
             local.add_count("refutations")
-            local.effects.append(OperatorNotice("refuted", record.liveness.word, cause))
+            local.effects.append(OperatorNotice("refuted", record.liveness.label, cause))
 
     def _send_own_record(self, address: str) -> None:
         """Send this node's record to a process that uses the same name.
@@ -103,7 +103,7 @@ class Refutation:
             local.effects.append(OperatorNotice("elsewhere", record.name, record.address))
             self._send_own_record(record.address)  # Lets a duplicate detect the conflict too.
 
-    def _yield_to(self, record: MemberRecord) -> None:
+    def _handle_rival(self, record: MemberRecord) -> None:
         """Handle a higher-precedence record with this node's name: take over, stop or wait."""
         local = self._local
         # The holder is gone if it is dead, or if this process has its address now.
@@ -115,15 +115,15 @@ class Refutation:
         elif is_holder_gone and not local.is_stopping:
             local.raise_incarnation(record.incarnation + TAKEOVER_LEAP)
             self._announce_claim()
-        elif local.claimed:
+        elif local.has_claimed_name:
             local.stop(GossipStopped("name_taken", record))
         else:
-            self.contested = True
+            self.is_contested = True
             if local.timers.due_at((self._give_up,)) == NEVER:
                 local.effects.append(OperatorNotice("name_contended", record.name, record.address))
                 local.timers.set((self._give_up,), local.now + local.settings.name_conflict_timeout)
 
     def _announce_claim(self) -> None:
-        self.contested = False
+        self.is_contested = False
         self._local.timers.cancel((self._give_up,))
         self._disseminator.broadcast_self()

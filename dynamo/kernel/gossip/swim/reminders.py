@@ -13,7 +13,7 @@ from dynamo.kernel.gossip.swim.dissemination import Disseminator
 from dynamo.kernel.gossip.swim.effects import ReminderEnded
 from dynamo.kernel.gossip.swim.liveness_rules import LivenessRules
 from dynamo.kernel.gossip.swim.member import Liveness, MemberId, MemberRecord
-from dynamo.kernel.gossip.swim.member_table import Entry, MemberTable
+from dynamo.kernel.gossip.swim.member_table import MemberEntry, MemberTable
 from dynamo.kernel.gossip.swim.messages import Reminder
 from dynamo.kernel.gossip.swim.settings import GossipSettings
 from dynamo.kernel.gossip.swim.state import MachineState
@@ -21,32 +21,35 @@ from dynamo.kernel.gossip.swim.state import MachineState
 SUSPECT_AFTER = 3
 """Number of unanswered datagrams after which the member is suspected."""
 
-SENT_MAX = 7
+TRANSMISSIONS_MAX = 7
 """Maximum transmissions per reminder. A member that is paused for all of them detects the pause
 itself."""
 
-STEP_MIN_S = 0.1
+RETRANSMIT_MIN_S = 0.1
 """Minimum retransmission interval."""
 
 
-def step_s(settings: GossipSettings) -> float:
+def retransmit_interval_s(settings: GossipSettings) -> float:
     """Return the retransmission interval for reminders."""
-    return max(settings.probe_timeout / SUSPECT_AFTER, STEP_MIN_S)
+    return max(settings.probe_timeout / SUSPECT_AFTER, RETRANSMIT_MIN_S)
 
 
 @attrs.define
-class Waiting:
+class PendingReminder:
     """An unacknowledged `Reminder`."""
 
     name: str
     suspect_after: int
-    sent: int = 0
-    suspected: int | None = None
+    transmissions: int = 0
+    suspected_incarnation: int | None = None
     """The incarnation of the member that this node has suspected."""
 
     def is_refuted_by(self, member: MemberRecord) -> bool:
         """Return True if this record shows that the member has refuted the suspicion."""
-        return self.suspected is not None and member.incarnation > self.suspected
+        return (
+            self.suspected_incarnation is not None
+            and member.incarnation > self.suspected_incarnation
+        )
 
 
 @attrs.define(eq=False)
@@ -57,7 +60,7 @@ class Reminders:
     _table: MemberTable
     _disseminator: Disseminator
     _liveness: LivenessRules
-    _waiting: dict[int, Waiting] = attrs.field(factory=dict)
+    _pending: dict[int, PendingReminder] = attrs.field(factory=dict)
 
     def remind(self, name: str, number: int, *, is_unsupported: bool = False) -> None:
         """Notify a member that it has missed a change. Emits `ReminderEnded(number)` when done.
@@ -66,53 +69,53 @@ class Reminders:
         If `is_unsupported`, the member does not support reminders, and is suspected immediately.
         """
         entry = self._table.get(name)
-        if entry is not None and entry.ignored == entry.member.order:
+        if entry is not None and entry.ignored_reminder == entry.member.order:
             self._send(entry, number)
             self._local.effects.append(ReminderEnded(number))
             return
-        self._waiting[number] = Waiting(name, 0 if is_unsupported else SUSPECT_AFTER)
-        self._repeat(number)
+        self._pending[number] = PendingReminder(name, 0 if is_unsupported else SUSPECT_AFTER)
+        self._retransmit(number)
 
-    def complain(self, name: str) -> None:
+    def report_unreachable(self, name: str) -> None:
         """Notify a member that its TCP port is unreachable, without waiting for an ack."""
         entry = self._table.get(name)
         if entry is not None and entry.member.is_running:
             message = Reminder(self._local.origin, 0, is_unreachable=True)
             self._disseminator.send(entry.member.address, message)
 
-    def _repeat(self, number: int) -> None:
+    def _retransmit(self, number: int) -> None:
         """Retransmit a reminder, suspecting the member or giving up as attempts run out."""
-        reminder = self._waiting[number]
+        reminder = self._pending[number]
         entry = self._table.get(reminder.name)
         if entry is None or not entry.member.is_running or reminder.is_refuted_by(entry.member):
-            self._end(number)
-        elif reminder.sent == SENT_MAX:
-            entry.ignored = entry.member.order
-            self._end(number)
+            self._finish_reminder(number)
+        elif reminder.transmissions == TRANSMISSIONS_MAX:
+            entry.ignored_reminder = entry.member.order
+            self._finish_reminder(number)
         else:
-            if reminder.sent == reminder.suspect_after:
-                reminder.suspected = entry.member.incarnation
+            if reminder.transmissions == reminder.suspect_after:
+                reminder.suspected_incarnation = entry.member.incarnation
                 if entry.member.liveness is Liveness.ALIVE:
                     self._liveness.suspect(entry, refused=False)
                 self._disseminator.send_updates(entry)
-            reminder.sent += 1
+            reminder.transmissions += 1
             self._send(entry, number)
-            retransmit_at = self._local.now + step_s(self._local.settings)
-            self._local.timers.set((self._repeat, number), retransmit_at)
+            retransmit_at = self._local.now + retransmit_interval_s(self._local.settings)
+            self._local.timers.set((self._retransmit, number), retransmit_at)
 
-    def ack(self, origin: MemberId, number: int) -> bool:
+    def handle_ack(self, origin: MemberId, number: int) -> bool:
         """Handle an ack. Return False if it answers no reminder."""
-        reminder = self._waiting.get(number)
+        reminder = self._pending.get(number)
         if reminder is None or reminder.name != origin.name:
             return False
-        self._end(number)
+        self._finish_reminder(number)
         return True
 
-    def _send(self, entry: Entry, number: int) -> None:
+    def _send(self, entry: MemberEntry, number: int) -> None:
         # Piggyback no updates: older releases drop the whole datagram.
         self._disseminator.send(entry.member.address, Reminder(self._local.origin, number))
 
-    def _end(self, number: int) -> None:
-        del self._waiting[number]
-        self._local.timers.cancel((self._repeat, number))
+    def _finish_reminder(self, number: int) -> None:
+        del self._pending[number]
+        self._local.timers.cancel((self._retransmit, number))
         self._local.effects.append(ReminderEnded(number))

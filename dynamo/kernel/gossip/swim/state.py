@@ -21,7 +21,7 @@ from dynamo.kernel.gossip.swim.member import Liveness, MemberId, MemberRecord
 from dynamo.kernel.gossip.swim.member_table import MemberTable
 from dynamo.kernel.gossip.swim.settings import GossipSettings
 
-Key = tuple[Any, ...]
+TimerKey = tuple[Any, ...]
 """The method that a timer calls, followed by its arguments."""
 
 NEVER = float("inf")
@@ -34,48 +34,48 @@ class Timers:
     """A heap of pending timers, with at most one deadline per key."""
 
     def __init__(self) -> None:
-        self._at: dict[Key, float] = {}
-        self._heap: list[tuple[float, int, Key]] = []
-        self._count = 0
+        self._deadlines: dict[TimerKey, float] = {}
+        self._heap: list[tuple[float, int, TimerKey]] = []
+        self._serial = 0
 
     def __len__(self) -> int:
-        return len(self._at)
+        return len(self._deadlines)
 
-    def due_at(self, key: Key) -> float:
-        return self._at.get(key, NEVER)
+    def due_at(self, key: TimerKey) -> float:
+        return self._deadlines.get(key, NEVER)
 
-    def set(self, key: Key, deadline: float) -> None:
-        self._at[key] = deadline
+    def set(self, key: TimerKey, deadline: float) -> None:
+        self._deadlines[key] = deadline
         # The counter breaks ties in insertion order.
-        self._count += 1
-        heapq.heappush(self._heap, (deadline, self._count, key))
+        self._serial += 1
+        heapq.heappush(self._heap, (deadline, self._serial, key))
 
-    def set_earlier(self, key: Key, deadline: float) -> None:
+    def set_earlier(self, key: TimerKey, deadline: float) -> None:
         """Schedule a timer for `deadline`, unless it is already due earlier."""
         if deadline < self.due_at(key):
             self.set(key, deadline)
 
-    def cancel(self, key: Key) -> None:
-        self._at.pop(key, None)
+    def cancel(self, key: TimerKey) -> None:
+        self._deadlines.pop(key, None)
 
     def clear(self) -> None:
-        self._at.clear()
+        self._deadlines.clear()
         self._heap.clear()
 
     @property
     def next_at(self) -> float:
         """The earliest deadline, or `NEVER`."""
         # `set` and `cancel` leave outdated times in the heap. They are dropped here.
-        while self._heap and self._at.get(self._heap[0][2]) != self._heap[0][0]:
+        while self._heap and self._deadlines.get(self._heap[0][2]) != self._heap[0][0]:
             heapq.heappop(self._heap)
         return self._heap[0][0] if self._heap else NEVER
 
-    def pop_due(self, now: float) -> Key | None:
+    def pop_due(self, now: float) -> TimerKey | None:
         """Remove and return the next expired timer, or None."""
         if self.next_at > now:
             return None
         key = heapq.heappop(self._heap)[2]
-        del self._at[key]
+        del self._deadlines[key]
         return key
 
     def postpone_all(self, seconds: float) -> None:
@@ -83,7 +83,7 @@ class Timers:
         timers = sorted(
             (deadline, serial, key)
             for deadline, serial, key in self._heap
-            if self._at.get(key) == deadline
+            if self._deadlines.get(key) == deadline
         )
         self.clear()
         for deadline, _, key in timers:
@@ -120,7 +120,7 @@ class MachineState:
     rng: random.Random
     table: MemberTable
     awareness: Awareness
-    patience_s: float = attrs.field(default=0.0, init=False)
+    silence_grace_s: float = attrs.field(default=0.0, init=False)
     """The minimum duration of a probe under the current load."""
     secret: bool = True
     """True if messages are authenticated with a shared secret."""
@@ -141,7 +141,7 @@ class MachineState:
         return MemberId(self.me.name, self.me.identity, self.me.incarnation)
 
     @property
-    def claimed(self) -> bool:
+    def has_claimed_name(self) -> bool:
         """True once this node has claimed its name with a nonzero incarnation."""
         return self.me.incarnation > 0
 

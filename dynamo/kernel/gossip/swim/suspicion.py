@@ -15,7 +15,7 @@ from dynamo.kernel.gossip.swim.settings import GossipSettings
 from dynamo.kernel.hosts import host_of
 
 
-def timeout(min_s: float, max_s: float, confirmations: int, required: int) -> float:
+def suspicion_timeout(min_s: float, max_s: float, confirmations: int, required: int) -> float:
     """Return the suspicion timeout after `confirmations` of `required` confirmations."""
     if required < 1:
         return min_s
@@ -23,7 +23,7 @@ def timeout(min_s: float, max_s: float, confirmations: int, required: int) -> fl
     return max(min_s, max_s - (max_s - min_s) * fraction)
 
 
-def bounds(settings: GossipSettings, member_count: int) -> tuple[float, float]:
+def timeout_bounds(settings: GossipSettings, member_count: int) -> tuple[float, float]:
     """Return the minimum and maximum suspicion timeout for a cluster size."""
     # Dissemination takes longer in larger clusters.
     scale = max(1.0, math.log10(max(1, member_count)))
@@ -31,7 +31,7 @@ def bounds(settings: GossipSettings, member_count: int) -> tuple[float, float]:
     return min_s, min_s * (settings.suspicion_max_multiplier if settings.lifeguard else 1.0)
 
 
-def needed(settings: GossipSettings, member_count: int) -> int:
+def required_confirmations(settings: GossipSettings, member_count: int) -> int:
     """Return the confirmations needed for the minimum timeout; 0 if the cluster is too small."""
     if not settings.lifeguard or member_count - 2 < settings.confirmations:
         return 0
@@ -42,13 +42,13 @@ def needed(settings: GossipSettings, member_count: int) -> int:
 class Suspicion:
     """An active suspicion of one member."""
 
-    start: float
-    low: float
+    started_at: float
+    min_timeout_s: float
     """Minimum timeout in seconds."""
-    high: float
+    max_timeout_s: float
     """Maximum timeout in seconds."""
-    needed: int
-    """Number of confirmations that reduce the timeout to `low`."""
+    confirmations_needed: int
+    """Number of confirmations that reduce the timeout to `min_timeout_s`."""
     accuser: str
     """The member that first raised the suspicion."""
     confirmers: set[str] = attrs.field(factory=set)
@@ -59,7 +59,7 @@ class Suspicion:
     def confirm(self, source: str) -> bool:
         """Add a confirmation. Return False if its host was already counted or no more are
         needed."""
-        has_enough = len(self.confirmers) >= self.needed
+        has_enough = len(self.confirmers) >= self.confirmations_needed
         host = host_of(source)
         if has_enough or host == host_of(self.accuser) or host in self.confirmers:
             return False
@@ -74,18 +74,22 @@ class Suspicion:
         """
         if not self.refused:
             self.refused = True
-            self.low *= share
+            self.min_timeout_s *= share
 
     @property
     def ends_at(self) -> float:
         """Time at which the suspect is declared dead, unless it refutes the suspicion."""
-        return self.start + timeout(self.low, self.high, len(self.confirmers), self.needed)
+        return self.started_at + suspicion_timeout(
+            self.min_timeout_s, self.max_timeout_s, len(self.confirmers), self.confirmations_needed
+        )
 
-    def shift(self, seconds: float) -> None:
+    def postpone(self, seconds: float) -> None:
         """Extend the timeout by the duration of a local process pause."""
-        self.start += seconds
+        self.started_at += seconds
 
 
-def suspect(settings: GossipSettings, now: float, member_count: int, accuser: str) -> Suspicion:
-    min_s, max_s = bounds(settings, member_count)
-    return Suspicion(now, min_s, max_s, needed(settings, member_count), accuser)
+def start_suspicion(
+    settings: GossipSettings, now: float, member_count: int, accuser: str
+) -> Suspicion:
+    min_s, max_s = timeout_bounds(settings, member_count)
+    return Suspicion(now, min_s, max_s, required_confirmations(settings, member_count), accuser)

@@ -47,9 +47,9 @@ class HostMembers:
     _ready_since: tuple[int, float] | None = None
     """The number of ready members, and when that number last changed."""
 
-    def invited(self, layout: Layout) -> int:
+    def invited_count(self, layout: Layout) -> int:
         """Return how many of this host's processes may gossip, including those being drained."""
-        if disks := self.disks.listed:
+        if disks := self.disks.entries:
             count = 1 + max(disk.index for disk in disks)
             version = DISK_SIZES
         else:
@@ -62,13 +62,13 @@ class HostMembers:
 
     def has_disks(self, layout: Layout) -> bool:
         """Return True if this host has data disks in its configuration or in the ring."""
-        if self.disks.listed or not layout.has_disks:
-            return bool(self.disks.listed)
+        if self.disks.entries or not layout.has_disks:
+            return bool(self.disks.entries)
         return any(member.size for member in on_host(layout.next_members, host_of(self.me.name)))
 
     def lost_members(self) -> list[str]:
         """Return this host's members whose disks an operator has declared lost."""
-        return [member_name(self.me.name, d.index) for d in self.disks.listed if d.state == "lost"]
+        return [member_name(self.me.name, d.index) for d in self.disks.entries if d.state == "lost"]
 
     def own_members(self, layout: Layout) -> tuple[RingMember, ...]:
         """Return the ring members to propose for this host, or () if it is not ready to join."""
@@ -76,14 +76,14 @@ class HostMembers:
             current_members = on_host(layout.next_members, self.me.name)
             if self._older_members(layout, DISK_SIZES):
                 return current_members
-            ready_members, unready_disks = self._with_disks(self.me, layout)
+            ready_members, unready_disks = self._plan_disk_members(self.me, layout)
             return (
-                self._has_gathered(len(ready_members), len(ready_members) + len(unready_disks))
+                self._check_gathered(len(ready_members), len(ready_members) + len(unready_disks))
                 and ready_members
             ) or current_members
-        count = min(self.count, self.invited(layout))
-        ready_members = self._ready(self.me, count, layout)
-        if self._has_gathered(len(ready_members), count):
+        count = min(self.count, self.invited_count(layout))
+        ready_members = self._ready_members(self.me, count, layout)
+        if self._check_gathered(len(ready_members), count):
             return ready_members
         return tuple(member for member in ready_members if _is_member(layout, member.name))
 
@@ -97,16 +97,16 @@ class HostMembers:
         expected_count = 0
         for primary in primaries:
             if self._disks_of(primary.name) and not self._older_members(NONE, DISK_SIZES):
-                host_members, unready_disks = self._with_disks(primary, NONE)
+                host_members, unready_disks = self._plan_disk_members(primary, NONE)
                 expected_count += len(host_members) + len(unready_disks)
             else:
-                host_members = self._ready(primary, self._count_of(primary.name), NONE)
-                expected_count += self._count_of(primary.name)
+                host_members = self._ready_members(primary, self._process_count(primary.name), NONE)
+                expected_count += self._process_count(primary.name)
             ready_members += host_members
         has_me = any(member.name == self.me.name for member in ready_members)
         return (
             ready_members
-            if self._has_gathered(len(ready_members), expected_count) and has_me
+            if self._check_gathered(len(ready_members), expected_count) and has_me
             else ()
         )
 
@@ -119,7 +119,7 @@ class HostMembers:
             primary for primary, is_ready in self.peers.joiners(layout).items() if is_ready
         ]
         if layout.has_secondary_members or any(
-            self._count_of(m.name) > 1 for m in (self.me, *primaries)
+            self._process_count(m.name) > 1 for m in (self.me, *primaries)
         ):
             if self._older_members(layout):
                 return []  # Each host proposes its own join.
@@ -127,9 +127,12 @@ class HostMembers:
                 m for m in primaries if self.protocol.version_of(m.name) >= HOSTS_AND_FEEDS
             ]
         hosts = [
-            self._ready(primary, self._count_of(primary.name), layout) for primary in primaries
+            self._ready_members(primary, self._process_count(primary.name), layout)
+            for primary in primaries
         ]
-        return [members for members in hosts if len(members) == self._count_of(members[0].name)]
+        return [
+            members for members in hosts if len(members) == self._process_count(members[0].name)
+        ]
 
     def is_unwanted(self, layout: Layout) -> bool:
         """Return True if this process is neither in the ring nor wanted by the host's
@@ -137,9 +140,9 @@ class HostMembers:
 
         A process that has no layout yet first waits, since it may still be in the ring.
         """
-        if self._is_configured(self.me.name) or layout.knows(self.me.name):
+        if self._is_configured(self.me.name) or layout.has_member(self.me.name):
             return False
-        return layout.version > 0 or self._has_gathered(0, 1)
+        return layout.version > 0 or self._check_gathered(0, 1)
 
     def retired_members(self, layout: Layout) -> list[str]:
         """Return this host's evicted members that its configuration no longer has."""
@@ -147,16 +150,16 @@ class HostMembers:
         return [name for name in names if not self._is_configured(name)]
 
     def _is_configured(self, name: str) -> bool:
-        disks = self.disks.listed
+        disks = self.disks.entries
         active_indexes = [0, *(disk.index for disk in disks if disk.state == "stays")]
         return index_of(name) in (active_indexes if disks else range(self.count))
 
-    def why_fewer(self, layout: Layout) -> str:
+    def shortfall_reason(self, layout: Layout) -> str:
         """Return why the ring has fewer members of this host than it is configured for, or ""."""
         name = self.me.name
         in_use = len(layout.members_of(self.me.name))
-        if is_first(name) and self.disks.listed and layout.version:
-            return self._why_fewer_disks(layout)
+        if is_first(name) and self.disks.entries and layout.version:
+            return self._disk_shortfall_reason(layout)
         if not is_first(name) or not 0 < in_use < self.count:
             return ""
         usage = f"{name} uses {in_use} of its {self.count} processes"
@@ -165,13 +168,13 @@ class HostMembers:
                 f"{usage} until all members run this release. "
                 f"Upgrade {format_names(older_members)}."
             )
-        ready_count = len(self._ready(self.me, self.count, layout))
-        if ready_count < self.count and self._has_gathered(ready_count, self.count):
+        ready_count = len(self._ready_members(self.me, self.count, layout))
+        if ready_count < self.count and self._check_gathered(ready_count, self.count):
             unready_name = member_name(name, ready_count)
             return f"{usage}, because {unready_name} is not ready. The log of {name} says why."
         return ""
 
-    def _why_fewer_disks(self, layout: Layout) -> str:
+    def _disk_shortfall_reason(self, layout: Layout) -> str:
         name = self.me.name
         if older_members := self._older_members(layout, DISK_SIZES):
             return (
@@ -179,8 +182,8 @@ class HostMembers:
                 "release. "
                 f"Upgrade {format_names(older_members)}."
             )
-        ready_members, unready_disks = self._with_disks(self.me, layout)
-        if unready_disks and self._has_gathered(
+        ready_members, unready_disks = self._plan_disk_members(self.me, layout)
+        if unready_disks and self._check_gathered(
             len(ready_members), len(ready_members) + len(unready_disks)
         ):
             return (
@@ -196,7 +199,7 @@ class HostMembers:
             return [name for name in self.peers.by_name if self.protocol.version_of(name) < version]
         return [] if self.protocol.all_support(version) else self.protocol.members_before(version)
 
-    def _count_of(self, host: str) -> int:
+    def _process_count(self, host: str) -> int:
         record = self.peers.record(host)
         if self._disks_of(host):
             return 1  # Its other members join with their disk sizes, not with equal shares.
@@ -204,11 +207,11 @@ class HostMembers:
 
     def _disks_of(self, host: str) -> tuple[HostDisk, ...]:
         if host == self.me.name:
-            return self.disks.listed
+            return self.disks.entries
         peer = self.peers.by_name.get(host)
         return () if peer is None or peer.info is None else peer.info.disks
 
-    def _with_disks(
+    def _plan_disk_members(
         self, primary: RingMember, layout: Layout
     ) -> tuple[tuple[RingMember, ...], list[HostDisk]]:
         """Return a multi-disk host's ready members, and the disks whose processes are not ready."""
@@ -235,13 +238,15 @@ class HostMembers:
             return _is_member(layout, name)
         return _is_member(layout, name) or peer.can_join(layout)
 
-    def _ready(self, primary: RingMember, count: int, layout: Layout) -> tuple[RingMember, ...]:
+    def _ready_members(
+        self, primary: RingMember, count: int, layout: Layout
+    ) -> tuple[RingMember, ...]:
         """Return a host's members up to the first one that is neither in the ring nor ready."""
         names = (member_name(primary.name, index) for index in range(1, count))
         secondaries = takewhile(partial(self._is_ready, layout), names)
         return (primary, *(replace(primary, name=name) for name in secondaries))
 
-    def _has_gathered(self, ready_count: int, expected_count: int) -> bool:
+    def _check_gathered(self, ready_count: int, expected_count: int) -> bool:
         """Return True if all members are ready, or if none has become ready for `GATHER_S`."""
         now = self.clock.seconds()
         if ready_count >= expected_count:
@@ -254,4 +259,4 @@ class HostMembers:
 
 def _is_member(layout: Layout, name: str) -> bool:
     """Return True if a member is in either ring, and is not being evicted."""
-    return layout.knows(name) and not layout.is_evicted(name)
+    return layout.has_member(name) and not layout.is_evicted(name)

@@ -12,16 +12,16 @@ from shlex import quote
 from typing import Protocol
 
 from dynamo.kernel.gossip.swim.member import MemberRecord
-from dynamo.kernel.hosts import belongs_to, by_host, hosts_of
+from dynamo.kernel.hosts import belongs_to, hosts_of, members_by_host
 from dynamo.kernel.quorum.counting import majority
-from dynamo.kernel.ring.layout.data_requirements import owners_left_behind, owners_without_data
+from dynamo.kernel.ring.layout.data_requirements import find_stale_owners, owners_without_data
 from dynamo.kernel.ring.layout.layout import (
-    Lack,
     Layout,
+    MissingStep,
     count_hosts,
     describe_waiting,
     missing_step,
-    without,
+    without_members,
 )
 from dynamo.kernel.ring.layout.paxos import acceptors
 from dynamo.kernel.ring.ring import Ring
@@ -65,7 +65,7 @@ class ProgressHost(Protocol):
     def blocker(self, name: str) -> str:
         """Return why a live member cannot take part in a ring change, or ""."""
 
-    def ask_again(self, name: str) -> None:
+    def poll_member(self, name: str) -> None:
         """Refresh a member's state, so that `blocker` is up to date."""
 
 
@@ -75,55 +75,55 @@ class LayoutProgress:
     def __init__(self, me: str, host: ProgressHost, local_progress: OwnProgress) -> None:
         self._me = me
         self._host = host
-        self._mine = local_progress
+        self._local_progress = local_progress
         self._without_data_cache: tuple[object, tuple[str, ...]] = (None, ())
         """Cache key and result of `_owners_without_data`."""
-        self._left_behind_cache: tuple[object, tuple[str, ...]] = (None, ())
-        """Cache key and result of `left_behind`."""
-        self._checked: tuple[int, float] = (0, 0.0)
+        self._stale_owners_cache: tuple[object, tuple[str, ...]] = (None, ())
+        """Cache key and result of `stale_owners`."""
+        self._last_check: tuple[int, float] = (0, 0.0)
         """(layout version, time) of the last check for why the ring change is blocked."""
-        self._why = self._logged = ""
-        self._last = {"use": "", "ready": ""}
+        self._wait_reason = self._logged_reason = ""
+        self._last_match = {"use": "", "ready": ""}
         """Per check, the last member that failed it. Testing it first keeps checks cheap."""
-        self._began: tuple[int, float] = (0, 0.0)
+        self._pending_since: tuple[int, float] = (0, 0.0)
         """The current layout version, and when this node first observed it."""
-        self._overdue = 0
+        self._overdue_version = 0
         """The latest layout version for which the wait for blocked members has timed out."""
         self._polled_at = 0.0
 
-    def follow(self, layout: Layout, now: float) -> None:
+    def track_layout(self, layout: Layout, now: float) -> None:
         """Track how long the layout has been pending, and poll the member that delays it."""
-        if self._began[0] != layout.version:
-            self._began = (layout.version, now)
-        if now < self._began[1] + FOLLOW_S:
+        if self._pending_since[0] != layout.version:
+            self._pending_since = (layout.version, now)
+        if now < self._pending_since[1] + FOLLOW_S:
             return
-        self._overdue = layout.version
+        self._overdue_version = layout.version
         if now >= self._polled_at + POLL_S * max(1, len(layout.members) / 100):
             self._polled_at = now
             if not self.is_acked_by_all(layout):
-                self._host.ask_again(self._last["use"])
+                self._host.poll_member(self._last_match["use"])
             elif not self._are_ready(layout):
-                self._host.ask_again(self._last["ready"])
-                if layout.leaves_by_itself(self._last["ready"]):
+                self._host.poll_member(self._last_match["ready"])
+                if layout.is_decommissioning(self._last_match["ready"]):
                     self._poll_new_owner(layout)
 
     def _poll_new_owner(self, layout: Layout) -> None:
         """Poll a member that is still copying. A leaving member makes no progress meanwhile."""
         names = (member.name for member in layout.next_members)
-        if name := next((name for name in names if self._lack(layout, name) == "data"), ""):
-            self._host.ask_again(name)
+        if name := next((name for name in names if self._missing_step(layout, name) == "data"), ""):
+            self._host.poll_member(name)
 
     def acked_layout(self, name: str) -> int:
         """Return the layout version that all requests of a member use, or 0 if it is unknown."""
         if name == self._me:
-            return self._mine.acked_version
+            return self._local_progress.acked_version
         record = self._host.record(name)
         return record.layout if record is not None else 0
 
     def synced_layout(self, name: str) -> int:
         """Return the latest layout version for which a member has received all its data."""
         if name == self._me:
-            return self._mine.synced
+            return self._local_progress.synced
         record = self._host.record(name)
         return record.synced if record is not None else 0
 
@@ -136,7 +136,7 @@ class LayoutProgress:
         """Return True if a ring change must wait for this member: it is up and not blocked."""
         if name == self._me:
             return True
-        is_overdue = self._overdue == layout.version
+        is_overdue = self._overdue_version == layout.version
         return self.is_running(name) and not (is_overdue and self._host.blocker(name))
 
     def can_agree(self, layout: Layout) -> bool:
@@ -151,7 +151,7 @@ class LayoutProgress:
 
     def is_acked_by_all(self, layout: Layout) -> bool:
         """Return True if all live members use this layout."""
-        return not self._any("use", layout, lambda name: self._is_behind(layout, name))
+        return not self._any_member("use", layout, lambda name: self._is_behind(layout, name))
 
     def lagging_members(self, layout: Layout) -> list[str]:
         """Return the live members that still use an earlier layout. After one more change their
@@ -164,7 +164,7 @@ class LayoutProgress:
 
     def can_advance(self, layout: Layout) -> bool:
         """Return True if the ring change can advance to its next stage."""
-        if not self._are_ready(layout) or self.left_behind(layout):
+        if not self._are_ready(layout) or self.stale_owners(layout):
             return False
         return not self._owners_without_data(layout)
 
@@ -172,38 +172,40 @@ class LayoutProgress:
         """Return True if only down owners block the last stage, and one is on `lost_host`."""
         is_ready_to_finish = layout.stage == "going" and self._are_ready(layout)
         return is_ready_to_finish and any(
-            belongs_to(name, lost_host) for name in self.left_behind(layout)
+            belongs_to(name, lost_host) for name in self.stale_owners(layout)
         )
 
     def missing_members(self, layout: Layout) -> list[str]:
         """Return the down or blocked members that prevent the ring change from advancing."""
-        return sorted({name for names in self._missing(layout).values() for name in names})
+        return sorted(
+            {name for names in self._blockers_by_reason(layout).values() for name in names}
+        )
 
     def waits_for(self, layout: Layout) -> list[str]:
         """Return human-readable reasons why the ring change cannot advance."""
-        remedy = partial(self._remedy, layout)
+        remedy = partial(self._describe_remedy, layout)
         reasons = [
             " ".join([template.format(format_names(hosts)), *map(remedy, hosts.items())])
-            for template, names in self._missing(layout).items()
-            if (hosts := by_host(names))
+            for template, names in self._blockers_by_reason(layout).items()
+            if (hosts := members_by_host(names))
         ]
         if any(map(layout.in_ring, self.missing_members(layout))):
             return reasons  # The others may only wait for that owner, so their names would mislead.
-        missing_steps = ((name, self._lack(layout, name)) for name in layout.names())
+        missing_steps = ((name, self._missing_step(layout, name)) for name in layout.names())
         return [*reasons, *describe_waiting(layout, missing_steps)]
 
-    def _missing(self, layout: Layout) -> dict[str, list[str]]:
+    def _blockers_by_reason(self, layout: Layout) -> dict[str, list[str]]:
         """Return the members that block the ring change, keyed by message template."""
         if layout.stage == "steady":
             return {}
-        missing_steps = {name: self._lack(layout, name) for name in layout.names()}
+        missing_steps = {name: self._missing_step(layout, name) for name in layout.names()}
         absent = [name for name, step in missing_steps.items() if step == "presence"]
         leavers = [name for name in absent if layout.in_ring(name)]
         if "data" in missing_steps.values():
             leavers += [
                 name
                 for name in missing_steps
-                if layout.leaves_by_itself(name)
+                if layout.is_decommissioning(name)
                 and not self.is_running(name)
                 and not missing_steps[name]
             ]
@@ -217,7 +219,7 @@ class LayoutProgress:
                 else list(unsynced_owners)
             ),
             "Without {}, some files lack a majority of their replicas.": list(
-                self.left_behind(layout)
+                self.stale_owners(layout)
             ),
             "Without {}, too few members are up to vote.": self._missing_voters(layout),
         }
@@ -240,18 +242,18 @@ class LayoutProgress:
         other_hosts = [name for name in hosts_of(layout.names()) if name != host]
         if not all(self.is_running(name) or name in layout.removed for name in other_hosts):
             return False
-        remaining_members = without(layout.next_members, host)
+        remaining_members = without_members(layout.next_members, host)
         copies = max(self._host.copy_counts(), default=1)
         are_enough = (
             remaining_members == layout.next_members or count_hosts(remaining_members) >= copies
         )
         return are_enough and not self._missing_voters(layout)
 
-    def _remedy(self, layout: Layout, blocked_host: tuple[str, tuple[str, ...]]) -> str:
+    def _describe_remedy(self, layout: Layout, blocked_host: tuple[str, tuple[str, ...]]) -> str:
         """Return advice for the operator about a host whose members block a ring change."""
         host, (name, *_) = blocked_host
         if not self.is_running(name) and self.is_running(host):
-            if any(m.size and belongs_to(m.name, host) for m in self._mine.ring.members):
+            if any(m.size and belongs_to(m.name, host) for m in self._local_progress.ring.members):
                 return f"Its disk {name} is down. `dynamo doctor` says what to do."
             return f"Its process {name} is down. The log of {host} says why."
         if not self.is_running(name):
@@ -266,26 +268,26 @@ class LayoutProgress:
 
     def log_waiting(self, layout: Layout, now: float) -> None:
         """Log why a ring change is blocked, once the reason has persisted. Call periodically."""
-        if self._checked[0] != layout.version:
-            self._checked = (layout.version, now)
-            self._why = ""
-            self._logged = ""
-        if now < self._checked[1] + LOG_AFTER_S:
+        if self._last_check[0] != layout.version:
+            self._last_check = (layout.version, now)
+            self._wait_reason = ""
+            self._logged_reason = ""
+        if now < self._last_check[1] + LOG_AFTER_S:
             return
-        self._checked = (layout.version, now)
-        previous_reason, self._why = self._why, " ".join(self.waits_for(layout))
+        self._last_check = (layout.version, now)
+        previous_reason, self._wait_reason = self._wait_reason, " ".join(self.waits_for(layout))
         # Log each reason once, and only if it is unchanged since the last check.
-        if self._why and self._why == previous_reason != self._logged:
-            self._logged = previous_reason
+        if self._wait_reason and self._wait_reason == previous_reason != self._logged_reason:
+            self._logged_reason = previous_reason
             log.info("The ring change is waiting: {why}", why=previous_reason)
 
-    def left_behind(self, layout: Layout) -> tuple[str, ...]:
+    def stale_owners(self, layout: Layout) -> tuple[str, ...]:
         """Return unavailable owners that could still form a quorum on the old ring, or ().
 
         They may not know that reads have switched, so the old ring stays until enough have
         acknowledged.
         """
-        local_progress = self._mine
+        local_progress = self._local_progress
         is_draining = layout.stage == "going"
         if layout.stage == "steady" or local_progress.second_ring is None:
             return ()
@@ -294,22 +296,22 @@ class LayoutProgress:
             for name in layout.names()
             if self.is_awaited(layout, name)
             or (is_draining and self.acked_layout(name) >= layout.version)
-            or self._follows_while_full(layout, name)
+            or self._can_skip_full_member(layout, name)
         )
         # The result is kept for the same reason as in `_owners_without_data`.
         cache_key = (layout.version, self._host.copy_counts(), followers)
-        if self._left_behind_cache[0] != cache_key:
-            stale_owners = owners_left_behind(
+        if self._stale_owners_cache[0] != cache_key:
+            stale_owners = find_stale_owners(
                 local_progress.second_ring if is_draining else local_progress.ring,
                 local_progress.ring if is_draining else local_progress.second_ring,
                 cache_key[1],
                 removed=layout.removed,
-                follows=followers.__contains__,
+                will_follow=followers.__contains__,
             )
-            self._left_behind_cache = cache_key, stale_owners
-        return self._left_behind_cache[1]
+            self._stale_owners_cache = cache_key, stale_owners
+        return self._stale_owners_cache[1]
 
-    def _follows_while_full(self, layout: Layout, name: str) -> bool:
+    def _can_skip_full_member(self, layout: Layout, name: str) -> bool:
         """Return True if the ring can switch without waiting for this member's full disk.
 
         The member must have stored the layout. It must also have all its data, unless the change
@@ -324,30 +326,34 @@ class LayoutProgress:
         are_dead = all(
             member in layout.removed and not self.is_running(member) for member in leavers
         )
-        return bool(changed_members) and are_dead and self._overdue == layout.version
+        return bool(changed_members) and are_dead and self._overdue_version == layout.version
 
     def _are_ready(self, layout: Layout) -> bool:
         """Return True if all members are ready for the next stage of the ring change."""
-        return not self._any("ready", layout, lambda name: self._lack(layout, name) != "")
+        return not self._any_member(
+            "ready", layout, lambda name: self._missing_step(layout, name) != ""
+        )
 
     def _is_behind(self, layout: Layout, name: str) -> bool:
         return self.acked_layout(name) < layout.version and self.is_awaited(layout, name)
 
-    def _lack(self, layout: Layout, name: str) -> Lack:
+    def _missing_step(self, layout: Layout, name: str) -> MissingStep:
         is_up = self.is_awaited(layout, name)
         if layout.role(name) == "joining":
             # A blocked joining member would be assigned replicas that it cannot store.
             is_up = is_up and not self._host.blocker(name)
-        elif name == self._me and self._follows_while_full(layout, name):
+        elif name == self._me and self._can_skip_full_member(layout, name):
             return ""  # Otherwise each full member would wait for itself, and none would propose.
         acked_version = self.acked_layout(name)
         synced_version = self.synced_layout(name)
-        return missing_step(layout, name, there=is_up, uses=acked_version, synced=synced_version)
+        return missing_step(
+            layout, name, is_up=is_up, acked_version=acked_version, synced_version=synced_version
+        )
 
     def _owners_without_data(self, layout: Layout) -> tuple[str, ...]:
         """Return the pending owners of a partition whose data none of them has pulled yet. The
         change waits until one of them is up."""
-        local_progress = self._mine
+        local_progress = self._local_progress
         if layout.stage != "coming" or local_progress.second_ring is None:
             return ()
         names = layout.names()
@@ -356,7 +362,9 @@ class LayoutProgress:
             [name for name in names if self.synced_layout(name) >= layout.version]
         )
         awaited_members = frozenset([name for name in names if self.is_awaited(layout, name)])
-        full_members = frozenset([name for name in names if self._follows_while_full(layout, name)])
+        full_members = frozenset(
+            [name for name in names if self._can_skip_full_member(layout, name)]
+        )
         # Comparing two rings is slow, so the result is kept until one of these values changes.
         cache_key = (layout.version, copy_counts, synced_members, awaited_members, full_members)
         if self._without_data_cache[0] != cache_key:
@@ -365,17 +373,17 @@ class LayoutProgress:
                 local_progress.second_ring,
                 copy_counts,
                 removed=layout.removed,
-                there=awaited_members.__contains__,
-                synced=synced_members.__contains__,
-                full=full_members,
+                is_up=awaited_members.__contains__,
+                is_synced=synced_members.__contains__,
+                full_members=full_members,
             )
             self._without_data_cache = cache_key, unsynced_owners
         return self._without_data_cache[1]
 
-    def _any(self, check: str, layout: Layout, predicate: Callable[[str], bool]) -> bool:
+    def _any_member(self, check: str, layout: Layout, predicate: Callable[[str], bool]) -> bool:
         """Return True if any member satisfies the predicate. The previous match is tested first."""
-        last_match = self._last[check]
-        if last_match and layout.knows(last_match) and predicate(last_match):
+        last_match = self._last_match[check]
+        if last_match and layout.has_member(last_match) and predicate(last_match):
             return True
-        self._last[check] = next((name for name in layout.names() if predicate(name)), "")
-        return self._last[check] != ""
+        self._last_match[check] = next((name for name in layout.names() if predicate(name)), "")
+        return self._last_match[check] != ""

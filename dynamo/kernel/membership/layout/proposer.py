@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.errors import DynamoError
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.layout.progress import LayoutProgress
-from dynamo.kernel.quorum.poll import Poll
+from dynamo.kernel.quorum.poll import ScatterGather
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.layout.paxos import (
     NO_BALLOT,
@@ -20,7 +20,7 @@ from dynamo.kernel.ring.layout.paxos import (
     LayoutProposal,
     Votes,
     acceptors,
-    given_up,
+    exempt_acceptors,
     next_ballot,
 )
 from dynamo.kernel.wire.control_messages import (
@@ -46,9 +46,9 @@ class Proposer:
     view: ClusterView
     progress: LayoutProgress
     clock: IReactorTime
-    _seen: Ballot = NO_BALLOT
+    _highest_ballot: Ballot = NO_BALLOT
     """The highest ballot that this node has heard of."""
-    why: str = ""
+    failure_reason: str = ""
     """The acceptors' errors in the last ballot, for error messages."""
 
     async def decide(
@@ -60,17 +60,21 @@ class Proposer:
         phase, `build_layout(base)` is re-evaluated, and `value` is abandoned if it returns None.
         """
         names, quorum = acceptors(base, value, self.view.name)
-        ballot = next_ballot(self.view.name, [self._seen])
-        exempt = given_up(value, names, self.progress.is_running)
+        ballot = next_ballot(self.view.name, [self._highest_ballot])
+        exempt = exempt_acceptors(value, names, self.progress.is_running)
         proposal = LayoutProposal(base.version + 1, ballot, value, names, quorum, exempt)
         ballot_round = BallotRound(self, proposal, base)
         await ballot_round.run(LayoutPrepare(proposal.version, ballot))
         # Second phase of Paxos: a majority has promised, so ask it to accept.
-        chosen_value = proposal.choose() if ballot_round.newer is None and proposal.heard else None
+        chosen_value = (
+            proposal.choose()
+            if ballot_round.newer is None and proposal.has_promise_quorum
+            else None
+        )
         if chosen_value is not None and (chosen_value != value or build_layout(base)):
             await ballot_round.run(LayoutAccept(ballot, chosen_value))
-        self._seen = max(ballot_round.seen, ballot)
-        self.why = "; ".join(
+        self._highest_ballot = max(ballot_round.highest_ballot, ballot)
+        self.failure_reason = "; ".join(
             f"{name}: {reason}" for name, reason in sorted(ballot_round.faults.items())
         )
         if ballot_round.newer is not None:
@@ -84,8 +88,8 @@ class Proposer:
         """
         names, quorum = acceptors(base, value, self.view.name)
         live_acceptors = frozenset(filter(self.progress.is_running, names))
-        exempt = given_up(value, names, live_acceptors.__contains__)
-        poll = Poll[str, LayoutReply](self.clock)
+        exempt = exempt_acceptors(value, names, live_acceptors.__contains__)
+        poll = ScatterGather[str, LayoutReply](self.clock)
 
         def count_votes(present: Set[str], forgetful: Set[str]) -> Votes:
             absent = names - present
@@ -94,16 +98,16 @@ class Proposer:
             )
 
         def list_forgetful() -> set[str]:
-            return {name for name, reply in poll.answers.items() if reply.forgot}
+            return {name for name, reply in poll.responses.items() if reply.forgot}
 
         if not count_votes(live_acceptors, live_acceptors).can_decide:
             prepare = LayoutPrepare(base.version + 1, NO_BALLOT)
             for name in sorted(names):
-                poll.ask(name, self.call_with_timeout(name, prepare))
+                poll.track(name, self.call_with_timeout(name, prepare))
             await poll.wait(
-                inf, lambda: count_votes(set(poll.answers), list_forgetful()).can_decide
+                inf, lambda: count_votes(set(poll.responses), list_forgetful()).can_decide
             )
-        return count_votes(live_acceptors.union(poll.answers), list_forgetful())
+        return count_votes(live_acceptors.union(poll.responses), list_forgetful())
 
     def call_with_timeout(self, name: str, op: PeerRequest[LayoutReply]) -> Deferred[LayoutReply]:
         return self.view.replica(name).call(op).addTimeout(TIMEOUT_S, self.clock)
@@ -120,23 +124,25 @@ class BallotRound:
     """For each acceptor that did not agree, the reason."""
     newer: Layout | None = None
     """A later layout that an acceptor already has, or None."""
-    seen: Ballot = NO_BALLOT
+    highest_ballot: Ballot = NO_BALLOT
     """The highest ballot that an acceptor has promised to another proposer."""
 
     async def run(self, op: LayoutPrepare | LayoutAccept) -> None:
         """Send a request to all acceptors. Return when enough have agreed, or all have answered."""
         self.faults.clear()
-        poll = Poll[str, None](self._proposer.clock)
+        poll = ScatterGather[str, None](self._proposer.clock)
         proposal = self._proposal
         is_prepare = isinstance(op, LayoutPrepare)
 
         def is_over() -> bool:
-            return (proposal.is_free if is_prepare else proposal.decided) or self.newer is not None
+            return (
+                proposal.can_use_own_value if is_prepare else proposal.decided
+            ) or self.newer is not None
 
         for name in sorted(proposal.acceptor_names):
             pending_reply = self._proposer.call_with_timeout(name, op)
-            poll.ask(name, pending_reply.addCallback(self._handle_reply, name, is_prepare))
-        await poll.wait(inf, lambda: is_over() or (is_prepare and proposal.heard))
+            poll.track(name, pending_reply.addCallback(self._handle_reply, name, is_prepare))
+        await poll.wait(inf, lambda: is_over() or (is_prepare and proposal.has_promise_quorum))
         await poll.wait(EXTRA_PROMISES_S, is_over)
         for name, error in poll.errors.items():
             self.faults[name] = str(error) if isinstance(error, DynamoError) else "no answer"
@@ -155,7 +161,7 @@ class BallotRound:
             else:
                 self._proposal.add_accept(name, forgot=reply.forgot)
             return
-        self.seen = max(self.seen, reply.promise.promised)
+        self.highest_ballot = max(self.highest_ballot, reply.promise.promised)
         # The acceptor has missed a layout, so send it the present one.
         if reply.layout.order < self._base.order:
             self.faults[name] = f"still uses layout {reply.layout.version}"

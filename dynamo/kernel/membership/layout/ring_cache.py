@@ -12,9 +12,9 @@ from dynamo.bounds import BoundedMap
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.runtime.single_flight import SingleFlight
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.worker_threads import Executor
 
-KEPT = 4
+CACHE_SIZE = 4
 """Capacity of the ring cache. Two successive layouts need up to three rings."""
 
 
@@ -22,10 +22,10 @@ class RingCache:
     """Caches rings by member list. `empty_ring` gives the partition count and replication
     factor."""
 
-    def __init__(self, empty_ring: Ring, in_thread: Run) -> None:
+    def __init__(self, empty_ring: Ring, in_thread: Executor) -> None:
         self._empty_ring = empty_ring
         self._in_thread = in_thread
-        self._built = BoundedMap[tuple[RingMember, ...], Ring](KEPT)
+        self._rings = BoundedMap[tuple[RingMember, ...], Ring](CACHE_SIZE)
         self._building = SingleFlight[tuple[RingMember, ...], Ring]()
 
     async def prepare(self, layout: Layout) -> None:
@@ -34,18 +34,18 @@ class RingCache:
         Many peers announce a new layout at once, so concurrent callers share a build.
         """
         for members in filter(None, (layout.members, layout.second_members)):
-            if members not in self._built:
+            if members not in self._rings:
                 start_build = partial(self._in_thread, partial(self._build, members))
-                self._keep(members, await self._building.run(members, start_build))
+                self._store_ring(members, await self._building.run(members, start_build))
 
     def get(self, members: tuple[RingMember, ...]) -> Ring:
         """Return the ring of these members. If it was not prepared, build it now."""
-        ring = self._built.get(members) or self._build(members)
-        self._keep(members, ring)
+        ring = self._rings.get(members) or self._build(members)
+        self._store_ring(members, ring)
         return ring
 
     def _build(self, members: tuple[RingMember, ...]) -> Ring:
         return Ring(members, self._empty_ring.partitions, self._empty_ring.copies)
 
-    def _keep(self, members: tuple[RingMember, ...], ring: Ring) -> None:
-        self._built[members] = ring
+    def _store_ring(self, members: tuple[RingMember, ...], ring: Ring) -> None:
+        self._rings[members] = ring

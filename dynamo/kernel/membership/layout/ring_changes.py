@@ -12,12 +12,12 @@ from typing import Literal
 
 import attrs
 
-from dynamo.errors import NoSuchMember, NotReady, Refused
+from dynamo.errors import NoSuchMember, NotReady, OperationRefused
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.membership.layout.service import LayoutService, Make
+from dynamo.kernel.membership.layout.service import LayoutBuilder, LayoutService
 from dynamo.kernel.ring.layout.change_plan import describe_missing_votes, refusal_reason
-from dynamo.kernel.ring.layout.layout import Layout, on_host, with_member, without
+from dynamo.kernel.ring.layout.layout import Layout, on_host, with_host_members, without_members
 from dynamo.kernel.storage.bucket_table import BucketTable
 
 TIMEOUT_S = 5.0
@@ -35,7 +35,7 @@ class RingChanges:
     async def leave(self, *, force: bool = False) -> Layout:
         """Start decommissioning this host, and return the new layout.
 
-        `force` allows fewer than N hosts to remain. Raises `Refused` if the change is not possible
+        `force` allows fewer than N hosts to remain. Raises `OperationRefused` if the change is not possible
         now, and `NotReady` if there is no consensus in time.
         """
         return await self._propose("leave", [host_of(self.layouts.me.name)], force)
@@ -56,10 +56,10 @@ class RingChanges:
         """
         base = self.layouts.layout
         try:
-            value = self._build(action, hosts, force, base)
+            value = self._build_layout(action, hosts, force, base)
         except NoSuchMember:
             return ""
-        except Refused:
+        except OperationRefused:
             value = base.finish() if base.stage == "going" else None
         if value is None or not self.view.joined:
             return ""
@@ -74,7 +74,7 @@ class RingChanges:
         That stage may be waiting for them, as owners in the old ring or for their votes.
         """
         progress = self.layouts.progress
-        if layout.stage != "going" or not all(map(layout.knows, hosts)):
+        if layout.stage != "going" or not all(map(layout.has_member, hosts)):
             return False
         if any(progress.can_drop_old_ring(layout, host) for host in hosts):
             return True
@@ -84,7 +84,9 @@ class RingChanges:
         return not any(map(progress.is_running, members)) and progress.can_advance(layout)
 
     async def _propose(self, action: Action, hosts: Sequence[str], force: bool) -> Layout:
-        build_layout = self._guard_roles(action, hosts, partial(self._build, action, hosts, force))
+        build_layout = self._guard_roles(
+            action, hosts, partial(self._build_layout, action, hosts, force)
+        )
         try:
             return await self.layouts.propose(build_layout, TIMEOUT_S)
         except NotReady as error:
@@ -92,7 +94,7 @@ class RingChanges:
                 error.code = "no_consensus"  # This node is ready, so clients need no other one.
             raise
 
-    def _build(
+    def _build_layout(
         self, action: Action, hosts: Sequence[str], force: bool, base: Layout
     ) -> Layout | None:
         """Return the layout that follows `base`, or None if none is needed, or raise a refusal."""
@@ -104,7 +106,7 @@ class RingChanges:
             if not hosts:
                 return base.finish()  # They were leaving, and only the old ring has them.
             base = base.without_old_ring()
-        copies = self.buckets.copies_wanted(self.view.ring.copies)
+        copies = self.buckets.max_copies(self.view.ring.copies)
         liveness = {member.name: member.liveness for member in self.view.members()}
         name, *other_hosts = hosts
         refusal = refusal_reason(
@@ -121,10 +123,12 @@ class RingChanges:
             raise refusal
         if action == "remove":
             return base.remove_hosts(hosts)
-        return base.change(without(base.next_members, name))
+        return base.change(without_members(base.next_members, name))
 
-    def _guard_roles(self, action: Action, hosts: Sequence[str], build_layout: Make) -> Make:
-        """Wrap a layout builder to raise `Refused` if a host's ring role changes meanwhile."""
+    def _guard_roles(
+        self, action: Action, hosts: Sequence[str], build_layout: LayoutBuilder
+    ) -> LayoutBuilder:
+        """Wrap a layout builder to raise `OperationRefused` if a host's ring role changes meanwhile."""
         initial_layout = previous_layout = self.layouts.layout
         proposed_layout: Layout | None = None
 
@@ -134,7 +138,7 @@ class RingChanges:
                 return None  # The change was decided, but the answer was lost.
             for host in hosts:
                 if not _keeps_role(action, host, previous_layout, base):
-                    raise Refused(
+                    raise OperationRefused(
                         "ring_changed",
                         f"Since this request the ring has changed from layout "
                         f"{initial_layout.version} to {base.version}, and with it the role of "
@@ -149,13 +153,13 @@ class RingChanges:
 
 def _cancel_leave(host: str, base: Layout) -> Layout | None:
     if base.stage == "going" or not base.in_ring(host):
-        raise Refused(
+        raise OperationRefused(
             "change_under_way",
             f"{host} has handed over all its data, so its leave cannot be cancelled. "
             "It can join again with an empty data_dir.",
         )
     host_members = on_host(base.next_members, host) or on_host(base.members, host)
-    return base.change(with_member(base.next_members, *host_members))
+    return base.change(with_host_members(base.next_members, *host_members))
 
 
 def _keeps_role(action: Action, host: str, before: Layout, after: Layout) -> bool:
@@ -166,7 +170,7 @@ def _keeps_role(action: Action, host: str, before: Layout, after: Layout) -> boo
     """
     if after.version > before.version + 1:
         return False  # This node cannot know what was in between.
-    if action == "remove" and after.stage == "coming" and after.leaves_by_itself(host):
+    if action == "remove" and after.stage == "coming" and after.is_decommissioning(host):
         return True
     roles = [
         (layout.in_ring(host), bool(on_host(layout.next_members, host)))

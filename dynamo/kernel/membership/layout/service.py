@@ -37,7 +37,7 @@ from dynamo.kernel.ring.layout.layout import (
     Layout,
     count_hosts,
     on_host,
-    with_member,
+    with_host_members,
 )
 from dynamo.kernel.ring.layout.paxos import AcceptorState, decided_alone
 from dynamo.kernel.ring.ring import Ring, RingMember
@@ -48,11 +48,11 @@ from dynamo.kernel.wire.control_messages import (
     LayoutPrepare,
     LayoutRead,
     LayoutReply,
-    vote,
+    make_vote,
 )
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
 from dynamo.log import make_logger
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.worker_threads import Executor
 
 TICK_S = 0.5
 """Interval at which a node checks whether it should propose a new layout."""
@@ -65,7 +65,7 @@ PROPOSE_TIMEOUT_S = 3.0
 JOIN_STAGGER_S = 1.0
 """Delay per rank by which concurrently joining nodes stagger their proposals."""
 JOIN_STAGGER_MAX_S = 10.0
-YIELD_S = 3.0
+STAGE_STAGGER_S = 3.0
 """Delay per rank by which hosts stagger their proposals for the next stage."""
 MAY_FOLLOW = (
     "Some members may have accepted this change, so it may still happen when the ring changes "
@@ -73,7 +73,7 @@ MAY_FOLLOW = (
 )
 """Appended to an error if the failed change had reached the accept phase."""
 
-Make = Callable[[Layout], Layout | None]
+LayoutBuilder = Callable[[Layout], Layout | None]
 """Builds the next layout from the current one, or returns None if no change is needed."""
 
 log = make_logger()
@@ -103,7 +103,7 @@ class LayoutHost(ClusterView, ProgressHost, Protocol):
     def layout_changed(self, out: bool, has_handed_over: bool) -> None:
         """Called after this node adopts a layout.
 
-        `out` means that the node has left the ring, and `has_handed_over` that its data is
+        `has_left` means that the node has left the ring, and `has_handed_over` that its data is
         confirmed to be on other members.
         """
 
@@ -114,7 +114,7 @@ class LayoutService:
     `me` is this node with the zone and weight of its configuration.
     """
 
-    _heard: int = 0
+    _highest_reported: int = 0
     """The highest layout version reported by another member."""
 
     _storing_since: float | None = None
@@ -136,7 +136,7 @@ class LayoutService:
         rng: Random,
         clock: IReactorTime,
         host: LayoutHost,
-        in_thread: Run,
+        in_thread: Executor,
     ) -> None:
         self.me = me
         self._layout_store = layout_store
@@ -147,9 +147,9 @@ class LayoutService:
         self.progress = LayoutProgress(me.name, host, self)
         self.proposer = Proposer(host, self.progress, clock)
         self.rings = RingCache(empty_ring, in_thread)
-        self._birth = rng.getrandbits(BIRTH_BITS)
+        self._bootstrap_birth = rng.getrandbits(BIRTH_BITS)
         """The lineage id to use if this node bootstraps a cluster."""
-        self._key = rng.randbytes(32)
+        self._bootstrap_key = rng.randbytes(32)
         """The shared key to use if this node bootstraps a cluster."""
         self._synced_for: tuple[RingMember, ...] = ()
         """The members of the latest pending ring for which this node has received all its data."""
@@ -157,10 +157,10 @@ class LayoutService:
         """A layout version, and when it became ready to advance to the next stage."""
         self._joining_since: tuple[int, float] = (0, 0.0)
         """A layout version, and when this node began waiting to propose its join under it."""
-        self._offered: set[int] = set()
+        self._offered_lineages: set[int] = set()
         """The lineage ids of the new clusters that this node was asked to vote for."""
         self._timer: IDelayedCall | None = None
-        self._busy = self._fetching = self._stopped = self._poked = False
+        self._busy = self._fetching = self._stopped = self._is_check_due = False
         self.layout = NONE
         self.ring = empty_ring
         """The ring that reads use."""
@@ -193,7 +193,7 @@ class LayoutService:
         """
         layout = self.layout
         is_pending = layout.stage == "coming" and self.synced < layout.version
-        return is_pending and self._heard > layout.version
+        return is_pending and self._highest_reported > layout.version
 
     @property
     def is_stuck(self) -> bool:
@@ -211,8 +211,8 @@ class LayoutService:
 
     def check_soon(self) -> None:
         """Check in the next reactor iteration whether a new layout should be proposed."""
-        if self._timer is not None and self._timer.active() and not self._poked:
-            self._poked = True
+        if self._timer is not None and self._timer.active() and not self._is_check_due:
+            self._is_check_due = True
             self._timer.reset(0)
 
     # Messages from other members.
@@ -235,20 +235,20 @@ class LayoutService:
             # Without an actor this node may have lost its disk, and with it an earlier vote.
             return succeed(LayoutReply(self.layout, yes=False))
         voting = self._layout_store.vote(version, change)
-        return voting.addCallback(lambda outcome: vote(self.layout, *outcome))
+        return voting.addCallback(lambda outcome: make_vote(self.layout, *outcome))
 
     def _accept(self, op: LayoutAccept) -> Deferred[PeerReply]:
         if op.value.version == 1:
-            self._offered.add(op.value.birth)
+            self._offered_lineages.add(op.value.birth)
         return self._vote(op.value.version, lambda state: state.add_accept(op.ballot, op.value))
 
     def _learn(self, op: LayoutLearn) -> Deferred[PeerReply]:
         adoption = Deferred.fromCoroutine(self.adopt(op.layout))
         return adoption.addCallback(lambda _: LayoutReply(self.layout))
 
-    def layout_heard(self, name: str, version: int) -> None:
+    def fetch_if_newer(self, name: str, version: int) -> None:
         """Fetch the layout of a member if the member uses a later version than this node."""
-        self._heard = max(self._heard, version)
+        self._highest_reported = max(self._highest_reported, version)
         if version > self.layout.version and not self._fetching and not self._stopped:
             self._fetching = True
             Deferred.fromCoroutine(self._fetch_from(name))
@@ -285,10 +285,12 @@ class LayoutService:
         me = self.me.name
         if layout.order <= old_layout.order or self._stopped:
             return
-        is_same_lineage = layout.continues(old_layout)
+        is_same_lineage = layout.descends_from(old_layout)
         # A node without seeds may be found by its old cluster before it has bootstrapped its own.
         was_discovered = (
-            self.started_alone and not old_layout.version and layout.birth not in self._offered
+            self.started_alone
+            and not old_layout.version
+            and layout.birth not in self._offered_lineages
         )
         has_history = was_discovered or old_layout.version > 0
         gains_data = has_history and layout.in_ring(me) and not self._is_prepared_for(layout)
@@ -303,11 +305,11 @@ class LayoutService:
             is_new = not self._layout_store.node_state.actor or (
                 has_history and not is_same_lineage
             )
-            lost_votes = is_new and layout.knows(me)
+            lost_votes = is_new and layout.has_member(me)
             if self._storing_since is None:
                 self._storing_since = self._clock.seconds()
             is_stored = await self._layout_store.adopt(
-                layout, refill=gains_data, out=has_left, forgot=lost_votes
+                layout, needs_refill=gains_data, has_left=has_left, has_lost_votes=lost_votes
             )
             self._storing_since = None
         except Exception as error:
@@ -316,7 +318,7 @@ class LayoutService:
             self._is_replacement = me in layout.removed and (lost_votes or self._is_replacement)
             self._apply(layout)
             self.advance_progress()
-            self._host.layout_changed(self._layout_store.out, old_layout.has_handed_over(me))
+            self._host.layout_changed(self._layout_store.has_left, old_layout.has_handed_over(me))
             self.check_soon()
 
     def _is_prepared_for(self, layout: Layout) -> bool:
@@ -328,7 +330,7 @@ class LayoutService:
         old_layout = self.layout
         if {member.name for member in layout.members} == {self.me.name}:
             return True  # No other member has data that this node could recover.
-        is_next = layout.continues(old_layout) and layout.version <= old_layout.version + 2
+        is_next = layout.descends_from(old_layout) and layout.version <= old_layout.version + 2
         return is_next and layout.members in (old_layout.members, self._synced_for)
 
     # Progress of this node and of the others.
@@ -357,7 +359,7 @@ class LayoutService:
     def waits_for(self) -> list[str]:
         return self.progress.waits_for(self.layout)
 
-    async def propose(self, build_layout: Make, timeout: float) -> Layout:
+    async def propose(self, build_layout: LayoutBuilder, timeout: float) -> Layout:
         """Reach consensus on `build_layout(current layout)`, and return the layout then in force.
 
         `build_layout` returns None if there is nothing to do. Raises `NotReady` if there is no
@@ -380,12 +382,14 @@ class LayoutService:
                 error.args = (f"{error} {MAY_FOLLOW}",)
             raise
 
-    async def _propose(self, build_layout: Make, build_for_vote: Make, timeout: float) -> Layout:
+    async def _propose(
+        self, build_layout: LayoutBuilder, build_for_vote: LayoutBuilder, timeout: float
+    ) -> Layout:
         """Retry ballots until the timeout. `build_for_vote` runs just before each accept phase."""
         deadline = self._clock.seconds() + timeout
         attempts = 0
 
-        def build_in_time(build_layout: Make, base: Layout) -> Layout | None:
+        def build_in_time(build_layout: LayoutBuilder, base: Layout) -> Layout | None:
             if self._clock.seconds() >= deadline + LATE_S:
                 # The client has given up by now, and may have changed its mind.
                 raise NotReady(
@@ -394,7 +398,7 @@ class LayoutService:
             return build_layout(base)
 
         while True:
-            if self._layout_store.out:
+            if self._layout_store.has_left:
                 # Its knowledge of the other members is outdated, so it must not propose anything.
                 raise NotReady(f"{self.me.name} is not in the ring any more.")
             base = self.layout
@@ -420,7 +424,7 @@ class LayoutService:
                     )
                 raise NotReady(
                     "A ring change needs a majority of the members, and too few agreed: "
-                    f"{self.proposer.why}."
+                    f"{self.proposer.failure_reason}."
                 )
             attempts += 1
             if decided_layout is None:
@@ -434,7 +438,7 @@ class LayoutService:
         self.was_evicted |= layout.is_evicted(self.me.name)
         self.ring = self.rings.get(layout.members)
         self.second_ring = self.rings.get(layout.second_members) if layout.second_members else None
-        self._mark = self._in_flight.advance_epoch()
+        self._layout_epoch = self._in_flight.advance_epoch()
         log.debug(
             "This node uses layout {version} ({stage}). The members are {names}",
             version=layout.version,
@@ -443,7 +447,7 @@ class LayoutService:
         )
 
     def _tick(self) -> None:
-        if self._stopped or self._layout_store.out:
+        if self._stopped or self._layout_store.has_left:
             return
         if self._host.processes.is_unwanted(self.layout):
             self.stop()
@@ -451,22 +455,22 @@ class LayoutService:
             is_spare = self.layout.version > 0 or not self._layout_store.node_state.actor
             self._host.layout_changed(True, is_spare and not self.was_evicted)
             return
-        self._poked = False
+        self._is_check_due = False
         self._timer = self._clock.callLater(TICK_S, self._tick)
-        self.progress.follow(self.layout, self._clock.seconds())
+        self.progress.track_layout(self.layout, self._clock.seconds())
         self.advance_progress()
-        if not (is_first(self.me.name) or self._poked) and self._is_at_rest:
+        if not (is_first(self.me.name) or self._is_check_due) and self._is_at_rest:
             self._timer.reset(IDLE_TICK_S)
         self._host.invite_processes()
         self.progress.log_waiting(self.layout, self._clock.seconds())
         if self._own_decision is not None and not self.is_current and not self._busy:
             Deferred.fromCoroutine(self._try_change(self.adopt(self._own_decision)))
-        build_layout = None if self._busy or not self._host.may_propose() else self._wanted()
+        build_layout = None if self._busy or not self._host.may_propose() else self._next_proposal()
         if build_layout is not None:
             proposal = Deferred.fromCoroutine(
                 self._try_change(self.propose(build_layout, PROPOSE_TIMEOUT_S))
             )
-            proposal.addBoth(self._proposed)
+            proposal.addBoth(self._on_proposal_done)
 
     @property
     def _is_at_rest(self) -> bool:
@@ -482,9 +486,9 @@ class LayoutService:
         # A node that was removed never acks the layout without it, so the others refuse what it
         # still sends. An old hint of it could bring back a key whose tombstone they have purged.
         if (
-            not self._layout_store.out
+            not self._layout_store.has_left
             and self.acked_version < layout.version
-            and self._in_flight.has_passed(self._mark)
+            and self._in_flight.has_passed(self._layout_epoch)
         ):
             self.acked_version = layout.version
         if self.min_layout < layout.version and self.progress.is_acked_by_all(layout):
@@ -492,10 +496,10 @@ class LayoutService:
         has_actor = self._layout_store.node_state.actor != ""
         role = Role.ACTIVE if has_actor and layout.in_ring(self.me.name) else Role.JOINING
         may_be_added = is_first(self.me.name) and not self._host.processes.has_disks(layout)
-        if layout.version and not (may_be_added or layout.knows(self.me.name)):
+        if layout.version and not (may_be_added or layout.has_member(self.me.name)):
             role = Role.ACTIVE  # Otherwise another joiner would add it as a host with one process.
         # A removed member says that it leaves. Otherwise others would add it again.
-        role = Role.LEAVING if self._layout_store.out else role
+        role = Role.LEAVING if self._layout_store.has_left else role
         self._host.update_description(
             layout=self.acked_layout(self.me.name),
             synced=self.synced,
@@ -503,7 +507,7 @@ class LayoutService:
             lineage=layout.lineage,
         )
 
-    def _wanted(self) -> Make | None:
+    def _next_proposal(self) -> LayoutBuilder | None:
         """Return the change that this node has to propose now, or None."""
         layout = self.layout
         me = self.me
@@ -520,8 +524,8 @@ class LayoutService:
             current_members if is_leaving else self._host.processes.own_members(layout)
         )
         if layout.stage != "going" and set(desired_members) != set(current_members):
-            may_propose = self._may_propose_join(layout) and (
-                layout.knows(me.name) or self._host.is_reached()
+            may_propose = self._check_join_turn(layout) and (
+                layout.has_member(me.name) or self._host.is_reached()
             )
             return (lambda base: self._with_own_host(base, layout.version)) if may_propose else None
         lost_members = self._host.processes.lost_members()
@@ -534,17 +538,19 @@ class LayoutService:
                 return lambda base: base.forget_evicted(retired_members) if base == layout else None
             # This node may have forgotten a vote on the next version. If that version repeats the
             # present ring, the node can vote on the one after it as usual.
-            if self._layout_store.forgot_until > layout.version and self.progress.can_agree(layout):
+            if self._layout_store.votes_lost_until > layout.version and self.progress.can_agree(
+                layout
+            ):
                 return lambda base: base.renew() if base.version == layout.version else None
             return None
-        if not self.progress.can_advance(layout) or not self._is_next_proposer():
+        if not self.progress.can_advance(layout) or not self._check_stage_turn():
             return None
         return lambda base: self._next_step(base, layout.version)
 
     def _bootstrap(self, founders: Sequence[RingMember], base: Layout) -> Layout | None:
         # If two separately bootstrapped clusters meet, the one that began with more hosts wins.
-        birth = (count_hosts(founders) - 1 << BIRTH_BITS) + self._birth
-        return None if base.version else base.found_cluster(founders, birth, self._key)
+        birth = (count_hosts(founders) - 1 << BIRTH_BITS) + self._bootstrap_birth
+        return None if base.version else base.bootstrap(founders, birth, self._bootstrap_key)
 
     def _next_step(self, base: Layout, version: int) -> Layout | None:
         """Return the layout for the next stage, or None if a member is no longer ready for it."""
@@ -559,7 +565,7 @@ class LayoutService:
             return None
         members = base.next_members
         for host_members in (own_members, *processes.joiners(base)):
-            members = with_member(members, *host_members)
+            members = with_host_members(members, *host_members)
         return base.change(members, lost=processes.lost_members())
 
     def _without_lost(self, base: Layout, version: int) -> Layout | None:
@@ -570,7 +576,7 @@ class LayoutService:
             base.change(base.next_members, lost=lost_members) if base.version == version else None
         )
 
-    def _may_propose_join(self, layout: Layout) -> bool:
+    def _check_join_turn(self, layout: Layout) -> bool:
         """Return True if it is this node's turn to propose its join.
 
         Of several joining nodes, the first by name proposes for all. The others wait in case it
@@ -578,14 +584,14 @@ class LayoutService:
         """
         now = self._clock.seconds()
         rank = 0
-        joiners = {} if layout.knows(self.me.name) else self._host.peers.joiners(layout)
+        joiners = {} if layout.has_member(self.me.name) else self._host.peers.joiners(layout)
         if joiners:
             rank = 1 + sum(m.name < self.me.name for m, is_ready in joiners.items() if is_ready)
         if self._joining_since[0] != layout.version:
             self._joining_since = (layout.version, now)
         return now >= self._joining_since[1] + min(JOIN_STAGGER_S * rank, JOIN_STAGGER_MAX_S)
 
-    def _is_next_proposer(self) -> bool:
+    def _check_stage_turn(self) -> bool:
         """Return True if it is this host's turn, by name order, to propose the next stage."""
         now = self._clock.seconds()
         version = self.layout.version
@@ -594,7 +600,7 @@ class LayoutService:
         live_hosts = [host for host in self.layout.hosts if self.is_awaited(host)]
         if self.me.name not in live_hosts:
             return False
-        return now >= self._ready_since[1] + YIELD_S * live_hosts.index(self.me.name)
+        return now >= self._ready_since[1] + STAGE_STAGGER_S * live_hosts.index(self.me.name)
 
     def _announce(self, base: Layout, layout: Layout) -> None:
         """Send a decided layout to all live members, old and new. Gossip covers any that miss
@@ -613,7 +619,7 @@ class LayoutService:
         finally:
             self._busy = False
 
-    def _proposed(self, result: Any) -> Any:
+    def _on_proposal_done(self, result: Any) -> Any:
         if self._storing_since is None:  # With a full disk, an immediate retry would fail too.
             self.check_soon()
         return result

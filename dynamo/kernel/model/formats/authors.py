@@ -20,7 +20,7 @@ CHARS_MAX = 100
 LIFECYCLE_RULE = "lifecycle"
 MIRROR = "mirror"
 
-_CACHED = 1024
+_CACHE_SIZE = 1024
 
 
 class Author(msgspec.Struct, frozen=True):
@@ -36,14 +36,14 @@ class Author(msgspec.Struct, frozen=True):
     """The access key's name at the time of the write."""
 
 
-@lru_cache(maxsize=_CACHED)
+@lru_cache(maxsize=_CACHE_SIZE)
 def encode_author(kind: str, key_id: str = "", name: str = "") -> str:
     """Encode an author for storage, truncated to `CHARS_MAX`."""
     words = (re.sub(r"\W", _escape, word) for word in (kind, key_id, name))
     return re.sub("-.?$", "", " ".join(words)[:CHARS_MAX]).rstrip()
 
 
-@lru_cache(maxsize=_CACHED)
+@lru_cache(maxsize=_CACHE_SIZE)
 def decode_author(text: str) -> Author | None:
     words = [unquote(word.replace("-", "%"), errors="ignore") for word in text.split(" ")[:3]]
     return Author(*words) if text else None

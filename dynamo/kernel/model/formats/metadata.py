@@ -23,6 +23,6 @@ TAGS_ATTRIBUTE = "tags"
 """The name of a file's tags in `Version.notes`, where they can change without a new version."""
 
 
-def shown_meta(meta: Mapping[str, str]) -> dict[str, str]:
+def visible_meta(meta: Mapping[str, str]) -> dict[str, str]:
     """Return the metadata without system entries."""
     return {name: text for name, text in meta.items() if not name.startswith(SYSTEM_META_PREFIX)}

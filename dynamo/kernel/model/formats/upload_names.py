@@ -13,7 +13,7 @@ def make_upload_id(wall_ms: int, suffix: str) -> str:
     return f"{wall_ms:0{_TIME_DIGITS}x}{suffix}"
 
 
-def marker(key: str, upload_id: str) -> str:
+def marker_key(key: str, upload_id: str) -> str:
     """Return the key of a multipart upload's marker record."""
     return f"{MARKERS}{key}\0{upload_id}"
 
@@ -43,7 +43,7 @@ def claims_prefix(key: str, upload_id: str) -> str:
     return f"{list_key(key, upload_id)}/"
 
 
-def upload_of(internal_key: str) -> tuple[str, str, int] | None:
+def parse_upload_key(internal_key: str) -> tuple[str, str, int] | None:
     """Parse a multipart upload's internal key into (object key, upload id, start in ms), or
     None."""
     if internal_key.startswith(MARKERS):

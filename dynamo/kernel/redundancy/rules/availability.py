@@ -37,7 +37,7 @@ class BucketNeeds:
 
 
 @attrs.frozen
-class Prospect:
+class RequestOutlook:
     """What happens to the requests of buckets with the same needs."""
 
     unreadable: frozenset[int]
@@ -96,7 +96,9 @@ class OwnerCount(NamedTuple):
         return self.owners - self.down - majority(self.owners)
 
     def is_covered(self, quorum: QuorumOptions) -> bool:
-        nodes = covering_nodes([self.ranking], quorum.listed, quorum.r, _is_up, quorum.strict, "")
+        nodes = covering_nodes(
+            [self.ranking], quorum.listing_n, quorum.r, _is_up, quorum.strict, ""
+        )
         return nodes is not None
 
     def _preference(self, quorum: QuorumOptions) -> PreferenceList:
@@ -124,10 +126,10 @@ class RingOutage:
 
     _groups: dict[object, Groups] = attrs.field(factory=dict, init=False)
 
-    def judge(self, needs: BucketNeeds) -> Prospect:
+    def assess(self, needs: BucketNeeds) -> RequestOutlook:
         """Return what happens to the requests of a bucket."""
         read = needs.read
-        groups = self._group(self.ring, read.copies, self.down)
+        groups = self._group_partitions(self.ring, read.copies, self.down)
         reads = [(count.spare_for_read(read), group) for count, group in groups.items()]
         reads += self._other_read_spares(needs)
         writes = list(self._write_spares(needs.write))
@@ -136,7 +138,7 @@ class RingOutage:
         # A strict listing cannot use any partition of a member that has a stalled one.
         stalled_members = {name for name, copies, _ in self.stalled if copies == read.copies}
         listing_groups = (
-            self._group(self.ring, read.copies, self.down | stalled_members)
+            self._group_partitions(self.ring, read.copies, self.down | stalled_members)
             if read.strict
             else groups
         )
@@ -144,7 +146,7 @@ class RingOutage:
         spares += [count.spare_for_read(read) for count in listing_groups]
         is_covered = all(count.is_covered(read) for count in listing_groups)
         has_all_files = all(count.complete for count in listing_groups)
-        return Prospect(
+        return RequestOutlook(
             unreadable=_list_failing(reads),
             unwritable=_list_failing(writes),
             can_list=is_covered and has_all_files,
@@ -165,20 +167,22 @@ class RingOutage:
 
     def _other_read_spares(self, needs: BucketNeeds) -> Iterator[tuple[int, Sequence[int]]]:
         if needs.read.is_exact and self.second_ring is not None:  # See `write_back`.
-            groups = self._group(self.second_ring, needs.read.copies, self.down)
+            groups = self._group_partitions(self.second_ring, needs.read.copies, self.down)
             yield from ((count.spare_for_majority(), group) for count, group in groups.items())
         if (scheme := needs.scheme) is not None and scheme.k > 1:
-            for count, group in self._group(scheme.ring, scheme.width, self.down).items():
+            for count, group in self._group_partitions(
+                scheme.ring, scheme.width, self.down
+            ).items():
                 yield count.owners - count.down - scheme.k, group
 
     def _write_spares(self, quorum: QuorumOptions) -> Iterator[tuple[int, Sequence[int]]]:
         for ring in self._rings:
-            for count, group in self._group(ring, quorum.copies, self.down).items():
+            for count, group in self._group_partitions(ring, quorum.copies, self.down).items():
                 yield count.spare_for_write(quorum), group
                 if ring is self.ring and quorum.strict and quorum.keeps_latest:
                     yield count.spare_for_majority(), group  # See `timestamp_reads`.
 
-    def _group(self, ring: Ring, copies: int, down: frozenset[str]) -> Groups:
+    def _group_partitions(self, ring: Ring, copies: int, down: frozenset[str]) -> Groups:
         if (ring, copies, down) not in self._groups:
             self._groups[ring, copies, down] = self._count_owners(ring, copies, down)
         return self._groups[ring, copies, down]
@@ -221,7 +225,7 @@ class BucketGroup:
     """Buckets with the same settings."""
 
     names: tuple[str, ...]
-    prospect: Prospect
+    outlook: RequestOutlook
     reliefs: tuple[QuorumRelief, ...] = ()
     fails_if_strict: bool = False
     """True if requests that ask for a strict quorum fail, as all S3 requests do."""
@@ -239,19 +243,19 @@ class Availability:
     @cached_property
     def spare(self) -> int:
         """The number of further hosts that may fail before a request does. -1 if some do."""
-        return min((group.prospect.spare for group in self.groups), default=-1)
+        return min((group.outlook.spare for group in self.groups), default=-1)
 
     @cached_property
     def unreadable(self) -> frozenset[int]:
         """The partitions in which a bucket has files that cannot be read."""
-        return frozenset().union(*(group.prospect.unreadable for group in self.groups))
+        return frozenset().union(*(group.outlook.unreadable for group in self.groups))
 
     @cached_property
     def failing_buckets(self) -> dict[RequestKind, list[str]]:
         """The sorted names of the buckets in which some requests of each kind fail."""
         return {
             kind: sorted(
-                name for group in self.groups if group.prospect.fails(kind) for name in group.names
+                name for group in self.groups if group.outlook.fails(kind) for name in group.names
             )
             for kind in REQUEST_KINDS
         }

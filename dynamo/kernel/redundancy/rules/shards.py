@@ -53,7 +53,7 @@ class Location:
     @property
     def spare(self) -> int:
         """The number of further hosts that may fail. Negative if the file cannot be read."""
-        return min(count_spare(sets, self.holdings) for sets in self.spreads())
+        return min(count_spare(sets, self.holdings) for sets in self.shard_combinations())
 
     @property
     def damaged_members(self) -> list[str]:
@@ -69,7 +69,7 @@ class Location:
         is_uncertain = any(holding.is_uncertain for holding in self.holdings.values())
         return "lost" if self.is_complete and not is_uncertain else "unavailable"
 
-    def spreads(self) -> list[tuple[ShardSet, ...]]:
+    def shard_combinations(self) -> list[tuple[ShardSet, ...]]:
         """Return the distinct combinations of shards from which the file's chunks can be read.
 
         Each has one `ShardSet` per k. Damage is assessed per stripe, so three damaged replicas may
@@ -80,13 +80,15 @@ class Location:
             for shard in holding.shards:
                 by_k.setdefault(shard.k, []).append((name, shard, frozenset(shard.damaged)))
         chunks = _distinct_chunks(s for holding in self.holdings.values() for s in holding.shards)
-        combinations = (tuple(_sources(by_k[k], chunk) for k in sorted(by_k)) for chunk in chunks)
+        combinations = (
+            tuple(_intact_shards(by_k[k], chunk) for k in sorted(by_k)) for chunk in chunks
+        )
         return list(dict.fromkeys(combinations))
 
 
 def count_spare(sets: Iterable[ShardSet], members: Container[str]) -> int:
     """Return how many hosts of `members` may fail. Negative if too few are left."""
-    return max((_spare_of(shard_set, members) for shard_set in sets), default=-1)
+    return max((_count_spare_hosts(shard_set, members) for shard_set in sets), default=-1)
 
 
 def group_shards(shards: Iterable[tuple[str, int, int]]) -> list[ShardSet]:
@@ -97,7 +99,7 @@ def group_shards(shards: Iterable[tuple[str, int, int]]) -> list[ShardSet]:
     return [ShardSet(k, tuple(holders)) for k, holders in by_k.items()]
 
 
-def _spare_of(shards: ShardSet, members: Container[str]) -> int:
+def _count_spare_hosts(shards: ShardSet, members: Container[str]) -> int:
     placements = [(index, host_of(name)) for index, name in shards.holders if name in members]
     if shards.needed == 1:
         return len({host for _, host in placements}) - 1
@@ -122,7 +124,7 @@ def _distinct_chunks(shards: Iterable[Shard]) -> Iterator[int]:
     yield from sorted(starts)
 
 
-def _sources(shards: list[tuple[str, Shard, frozenset[int]]], chunk: int) -> ShardSet:
+def _intact_shards(shards: list[tuple[str, Shard, frozenset[int]]], chunk: int) -> ShardSet:
     """Return the shards that are intact in the stripe containing `chunk`. All must have the same
     k."""
     k = shards[0][1].k

@@ -34,19 +34,19 @@ class Grade(NamedTuple):
     """Verified number of tolerable host failures. Negative if the data may be unreadable."""
 
 
-def worst(grades: Iterable[Grade]) -> Grade:
+def worst_grade(grades: Iterable[Grade]) -> Grade:
     """Combine grades into the worst state and the lowest failure tolerance."""
     states, spares = zip(*grades, strict=True)
     return Grade(max(states, key=STATES.index), min(spares))
 
 
-def _grade(lower: int, upper: int, target: int) -> Grade:
+def _grade_from_bounds(lower: int, upper: int, target: int) -> Grade:
     if upper < target:
         return Grade("unavailable" if upper < 0 else "degraded", lower)
     return Grade("healthy" if lower >= target else "unknown", lower)
 
 
-def _flatten(gaps: Mapping[str, Mapping[int, Iterable[int]]]) -> set[tuple[str, int, int]]:
+def _flatten_gaps(gaps: Mapping[str, Mapping[int, Iterable[int]]]) -> set[tuple[str, int, int]]:
     """Flatten nested mappings into (member, replication factor, partition) tuples."""
     return {
         (name, copies, partition)
@@ -88,12 +88,12 @@ class Survey:
         if not self.ring.members:
             return [Grade("unknown", -1)] * self.ring.partitions
         if self._is_uniform:
-            return [worst(self._grade_planned(0))] * self.ring.partitions
+            return [worst_grade(self._grade_planned(0))] * self.ring.partitions
         grades = [
-            worst(self._grade_planned(partition)) for partition in range(self.ring.partitions)
+            worst_grade(self._grade_planned(partition)) for partition in range(self.ring.partitions)
         ]
         for finding, grade in self.findings:
-            grades[finding.partition] = worst((grades[finding.partition], grade))
+            grades[finding.partition] = worst_grade((grades[finding.partition], grade))
         return grades
 
     @cached_property
@@ -105,18 +105,18 @@ class Survey:
     @cached_property
     def grade(self) -> Grade:
         """The worst health of any partition."""
-        return worst(set(self.partitions))
+        return worst_grade(set(self.partitions))
 
     @cached_property
     def without_replica(self) -> int:
         """The number of partitions that are unavailable for lack of data, not just of a quorum."""
-        grades = self._of_buckets.partitions
+        grades = self._without_unused_default.partitions
         return sum(grade.state == "unavailable" and grade.spare < 0 for grade in grades)
 
     @property
     def durability(self) -> int:
         """The number of further host failures that all stored data is verified to survive."""
-        return self._of_buckets.grade.spare
+        return self._without_unused_default.grade.spare
 
     @cached_property
     def findings(self) -> list[tuple[PlacementFinding, Grade]]:
@@ -142,13 +142,15 @@ class Survey:
         """The health of each bucket's erasure-coded files."""
         partitions = range(1 if self._is_uniform else self.ring.partitions)
         by_scheme = {
-            scheme: worst(self._grade_fragments(scheme, partition) for partition in partitions)
+            scheme: worst_grade(
+                self._grade_fragments(scheme, partition) for partition in partitions
+            )
             for scheme in self._schemes
         }
         grades = {bucket_id: by_scheme[scheme] for bucket_id, scheme in self.schemes.items()}
         for finding, grade in self.findings:
             if finding.is_coded and finding.bucket_id in grades:
-                grades[finding.bucket_id] = worst((grades[finding.bucket_id], grade))
+                grades[finding.bucket_id] = worst_grade((grades[finding.bucket_id], grade))
         return grades
 
     @cached_property
@@ -184,7 +186,7 @@ class Survey:
     # Partition health.
 
     @cached_property
-    def _of_buckets(self) -> Survey:
+    def _without_unused_default(self) -> Survey:
         """This survey without a default replication factor that no bucket has."""
         if not self.is_default_unused:
             return self
@@ -200,53 +202,53 @@ class Survey:
         """True if no member reports an anomaly, so all partitions have the same health."""
         reports = self.reports.values()
         has_gaps = any(r.is_failing or r.incomplete or r.hints or r.findings for r in reports)
-        has_gaps = has_gaps or bool(self._behind or self._uncompared)
+        has_gaps = has_gaps or bool(self._stale_replicas or self._uncompared_replicas)
         return not (has_gaps or self.down or self.older or self.unverified or self.outdated)
 
     @cached_property
-    def _verified(self) -> set[str]:
-        return self.reports.keys() - self.unverified.keys() - self._failing
+    def _verified_members(self) -> set[str]:
+        return self.reports.keys() - self.unverified.keys() - self._failing_members
 
     @cached_property
-    def _failing(self) -> set[str]:
+    def _failing_members(self) -> set[str]:
         return {name for name, report in self.reports.items() if report.is_failing}
 
     @cached_property
-    def _vouched(self) -> dict[str, set[str]]:
+    def _inspected_members(self) -> dict[str, set[str]]:
         """For each member, the verified members whose current store its inventory scan
         inspected."""
-        by_member = dict.fromkeys(self.reports, self._verified)
+        by_member = dict.fromkeys(self.reports, self._verified_members)
         for name in self.outdated:
             epochs = self.reports[name].inspected
             by_member[name] = {
-                n for n in self._verified if epochs.get(n) == self.reports[n].store_epoch
+                n for n in self._verified_members if epochs.get(n) == self.reports[n].store_epoch
             }
         return by_member
 
     @cached_property
-    def _incomplete(self) -> set[tuple[str, int, int]]:
-        return _flatten({name: report.incomplete for name, report in self.reports.items()})
+    def _incomplete_replicas(self) -> set[tuple[str, int, int]]:
+        return _flatten_gaps({name: report.incomplete for name, report in self.reports.items()})
 
     @cached_property
-    def _behind(self) -> set[tuple[str, int, int]]:
-        return _flatten({name: report.behind for name, report in self.reports.items()})
+    def _stale_replicas(self) -> set[tuple[str, int, int]]:
+        return _flatten_gaps({name: report.behind for name, report in self.reports.items()})
 
     @cached_property
-    def _uncompared(self) -> set[tuple[str, int, int]]:
-        return _flatten({name: report.uncompared for name, report in self.reports.items()})
+    def _uncompared_replicas(self) -> set[tuple[str, int, int]]:
+        return _flatten_gaps({name: report.uncompared for name, report in self.reports.items()})
 
     @cached_property
-    def _hinted(self) -> set[tuple[str, int | None]]:
+    def _hinted_replicas(self) -> set[tuple[str, int | None]]:
         hints = (hint for report in self.reports.values() for hint in report.hints.items())
         return {
             (name, partition) for name, partitions in hints for partition in partitions or (None,)
         }
 
-    def _filling(self, owners: Iterable[str], copies: int, partition: int) -> set[str]:
+    def _recovering_owners(self, owners: Iterable[str], copies: int, partition: int) -> set[str]:
         return {
             n
             for n in owners
-            if (n, copies, partition) in self._incomplete or not self.older.get(n, True)
+            if (n, copies, partition) in self._incomplete_replicas or not self.older.get(n, True)
         }
 
     def _may_lag(self, remaining_owners: Iterable[str], missing_owners: set[str]) -> bool:
@@ -263,18 +265,20 @@ class Survey:
     def _grade_replicas(self, copies: int, partition: int) -> Grade:
         owners = self.ring.owners(partition, copies)
         live_owners = set(owners) - self.down
-        filled_owners = live_owners - self._filling(live_owners, copies, partition)
+        filled_owners = live_owners - self._recovering_owners(live_owners, copies, partition)
         unhinted_owners = {
             n
-            for n in filled_owners - self._failing
-            if self._hinted.isdisjoint(((n, partition), (n, None)))
+            for n in filled_owners - self._failing_members
+            if self._hinted_replicas.isdisjoint(((n, partition), (n, None)))
         }
-        verified_owners = unhinted_owners & self._verified
-        current_owners = {n for n in unhinted_owners if (n, copies, partition) not in self._behind}
+        verified_owners = unhinted_owners & self._verified_members
+        current_owners = {
+            n for n in unhinted_owners if (n, copies, partition) not in self._stale_replicas
+        }
         compared_owners = {
             n
             for n in current_owners & verified_owners
-            if (n, copies, partition) not in self._uncompared
+            if (n, copies, partition) not in self._uncompared_replicas
         }
         # A missed write is on some other owner.
         lower = max(len(compared_owners), bool(verified_owners)) - 1
@@ -292,17 +296,17 @@ class Survey:
     def _grade_fragments(self, scheme: Scheme, partition: int) -> Grade:
         live_holders = set(scheme.holders(partition)) - self.down
         lower = len(self._confirmed_holders(scheme, partition)) - scheme.k
-        return _grade(lower, len(live_holders) - scheme.k, scheme.width - scheme.k)
+        return _grade_from_bounds(lower, len(live_holders) - scheme.k, scheme.width - scheme.k)
 
     def _confirmed_holders(self, scheme: Scheme, partition: int) -> set[str]:
         """Return the assigned fragment holders that all running owners have inspected."""
         owners = {
             name for name in self.ring.owners(partition, scheme.copies) if name in self.reports
         }
-        if not owners - self._filling(owners, scheme.copies, partition):
+        if not owners - self._recovering_owners(owners, scheme.copies, partition):
             return set()  # No owner has a complete list of files.
         return set(scheme.holders(partition)).intersection(
-            *(self._vouched[name] for name in owners)
+            *(self._inspected_members[name] for name in owners)
         )
 
     def _grade_findings(
@@ -310,7 +314,7 @@ class Survey:
     ) -> Iterator[tuple[PlacementFinding, Grade]]:
         live_members = {*self.reports, *self.silent, *self.older}
         for name, report in sorted(self.reports.items()):
-            inspected_members = self._vouched[name] - removed_members
+            inspected_members = self._inspected_members[name] - removed_members
             has_seen_all = live_members <= report.inspected.keys()
             for finding in report.findings:
                 if finding.bucket_id in self.bucket_names:
@@ -321,14 +325,14 @@ class Survey:
                     if upper < 0 and not has_seen_all:
                         yield finding, Grade("degraded", lower)
                     else:
-                        yield finding, _grade(lower, upper, finding.target)
+                        yield finding, _grade_from_bounds(lower, upper, finding.target)
 
     # Data-loss check.
 
     def _replica_loss(self, removed_members: frozenset[str], is_strict: bool) -> str:
         ring = self.ring
         suspect_members = set[str]()
-        usable_members = (self._verified | self.older.keys()) - removed_members
+        usable_members = (self._verified_members | self.older.keys()) - removed_members
         for copies in sorted(self.copy_counts):
             groups = (
                 (partition, set(ring.owners(partition, copies)))
@@ -344,7 +348,7 @@ class Survey:
                 percent = max(round(100 * sole_count / ring.partitions), 1)
                 return f"It has the only copy of about {percent} % of {files}."
             for partition, owners in affected_groups:
-                remaining_owners = (owners & usable_members) - self._filling(
+                remaining_owners = (owners & usable_members) - self._recovering_owners(
                     owners, copies, partition
                 )
                 missing_owners = owners - remaining_owners

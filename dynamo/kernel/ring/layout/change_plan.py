@@ -15,32 +15,32 @@ from typing import Literal
 
 import msgspec
 
-from dynamo.errors import NoSuchMember, Refused
+from dynamo.errors import NoSuchMember, OperationRefused
 from dynamo.kernel.hosts import host_of, is_first, member_name
 from dynamo.kernel.ring.layout.layout import (
     Layout,
     count_hosts,
     keeps_majorities,
     on_host,
-    with_member,
-    without,
+    with_host_members,
+    without_members,
 )
 from dynamo.kernel.ring.layout.paxos import Votes
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.text.phrases import format_names
 
-Kind = Literal["join", "leave", "remove", "weight", "zone"]
+ChangeKind = Literal["join", "leave", "remove", "weight", "zone"]
 
-HERE = ("alive", "suspect")
+LIVE_STATES = ("alive", "suspect")
 """The liveness states in which a member's replicas count as available."""
 
-NEARLY_THROUGH = "The last change of the ring is almost finished. Try again when it is."
+ALMOST_FINISHED = "The last change of the ring is almost finished. Try again when it is."
 
 
 class RingChange(msgspec.Struct, frozen=True):
     """A requested ring change for one host and all its members."""
 
-    kind: Kind
+    kind: ChangeKind
     name: str
     zone: str | None = None
     """The new zone. None keeps the current or configured one."""
@@ -59,14 +59,14 @@ class RingChange(msgspec.Struct, frozen=True):
         return (self.name, *self.others)
 
 
-class Held(msgspec.Struct, frozen=True):
+class DataUsage(msgspec.Struct, frozen=True):
     """The amount of data that a member reports."""
 
     objects: int
     bytes: int
 
 
-class Rates(msgspec.Struct, frozen=True):
+class ReceiveRates(msgspec.Struct, frozen=True):
     """A member's maximum receive rate, per second."""
 
     objects: float
@@ -128,45 +128,49 @@ def members_after(change: RingChange, layout: Layout, joiner: RingMember) -> tup
     If another change is in progress, this one starts from its result. `joiner` has the zone and
     weight that a joining node has configured.
 
-    Raises `NoSuchMember`, `Refused` if a joining node is in the ring already, and `ValueError` if
+    Raises `NoSuchMember`, `OperationRefused` if a joining node is in the ring already, and `ValueError` if
     the weight is not valid.
     """
     members = layout.next_members
     if change.kind == "join":
         if any(m.name == change.name for m in members):
-            raise Refused("already_member", f"{change.name} is in the ring already.")
+            raise OperationRefused("already_member", f"{change.name} is in the ring already.")
         names = [member_name(change.name, index) for index in range(change.processes)]
         new_members = [msgspec.structs.replace(joiner, name=name) for name in names]
-        return with_member(members, *[_changed(member, change) for member in new_members])
+        return with_host_members(
+            members, *[_apply_change(member, change) for member in new_members]
+        )
     if change.kind in ("leave", "remove"):
         for host in change.hosts:
             if not layout.may_hold_data(host):
                 raise NoSuchMember(host)
-        return without(members, *change.hosts)
+        return without_members(members, *change.hosts)
     if host_members := on_host(members, change.name):
-        return with_member(members, *[_changed(member, change) for member in host_members])
+        return with_host_members(
+            members, *[_apply_change(member, change) for member in host_members]
+        )
     raise NoSuchMember(change.name)
 
 
-def plan(
+def estimate_change(
     before: Ring,
     members: Iterable[RingMember],
     *,
     alive: AbstractSet[str],
-    held: Mapping[str, Held],
-    rates: Rates,
+    usage: Mapping[str, DataUsage],
+    rates: ReceiveRates,
     limit: int,
     restoring: AbstractSet[str] = frozenset(),
-    copies_least: int | None = None,
+    min_copies: int | None = None,
 ) -> ChangePlan:
     """Estimate the cost of changing the ring `before` to `members`. This builds a new ring.
 
-    `held` has the members' reported data sizes, and must omit unreliable reports, as after a disk
-    loss. Members in `restoring` have incomplete replicas. `copies_least` is the lowest replication
+    `usage` has the members' reported data sizes, and must omit unreliable reports, as after a disk
+    loss. Members in `restoring` have incomplete replicas. `min_copies` is the lowest replication
     factor of any bucket. At most `limit` moves are listed.
     """
     after = Ring(members, before.partitions, before.copies)
-    replica_objects, replica_bytes = _copy_size(before, held)
+    replica_objects, replica_bytes = _mean_replica_size(before, usage)
     moves: list[Move] = []
     moves_by_target: Counter[str] = Counter()
     lowest_copies = before.copies
@@ -174,14 +178,14 @@ def plan(
         old_owners = _owners(before, partition)
         new_owners = _owners(after, partition)
         complete_copies = sum(
-            owner in alive and owner not in restoring for owner in old_owners[:copies_least]
+            owner in alive and owner not in restoring for owner in old_owners[:min_copies]
         )
         lowest_copies = min(
             lowest_copies,
             complete_copies,
-            sum(owner in alive for owner in new_owners[:copies_least]),
+            sum(owner in alive for owner in new_owners[:min_copies]),
         )
-        for source, target in _transfers(old_owners, new_owners, alive):
+        for source, target in _plan_transfers(old_owners, new_owners, alive):
             moves_by_target[target] += 1
             if len(moves) < limit:
                 moves.append(Move(partition, source, target, round(replica_bytes)))
@@ -199,7 +203,7 @@ def plan(
         lowest_copies=lowest_copies,
         seconds=round(seconds, 1),
         moved_share=move_count / copies if copies else 0.0,
-        ideal_share=_grown(before, after) / copies if copies else 0.0,
+        ideal_share=_total_share_growth(before, after) / copies if copies else 0.0,
     )
 
 
@@ -213,7 +217,7 @@ def refusal_reason(
     *,
     force: bool = False,
     others: Sequence[str] = (),
-) -> Refused | NoSuchMember | None:
+) -> OperationRefused | NoSuchMember | None:
     """Return the error that prevents decommissioning or removing the host `name`, or None.
 
     Members missing from `liveness` count as dead. `force` allows fewer hosts than the replication
@@ -230,7 +234,7 @@ def refusal_reason(
     return size_refusal or _refusal_by_departures(kind, hosts, layout, copies_wanted)
 
 
-def why_not(
+def describe_refusal(
     change: RingChange, layout: Layout, liveness: Mapping[str, str], copies_wanted: int, me: str
 ) -> str | None:
     """Return the reason why a planned change would be refused now, as a sentence, or None."""
@@ -240,7 +244,7 @@ def why_not(
             kind, change.name, layout, liveness, copies_wanted, me, others=change.others
         )
         return str(refusal) if refusal is not None else None
-    return NEARLY_THROUGH if layout.stage == "going" else None
+    return ALMOST_FINISHED if layout.stage == "going" else None
 
 
 def describe_missing_votes(votes: Votes, removed: Sequence[str]) -> str:
@@ -271,7 +275,7 @@ def describe_missing_votes(votes: Votes, removed: Sequence[str]) -> str:
     )
 
 
-def _changed(member: RingMember, change: RingChange) -> RingMember:
+def _apply_change(member: RingMember, change: RingChange) -> RingMember:
     zone = member.zone if change.zone is None else change.zone
     weight = member.weight if change.weight is None else change.weight
     return msgspec.structs.replace(member, zone=zone, weight=weight)
@@ -279,38 +283,38 @@ def _changed(member: RingMember, change: RingChange) -> RingMember:
 
 def _refusal_by_host(
     kind: str, name: str, layout: Layout, liveness: Mapping[str, str], me: str
-) -> Refused | NoSuchMember | None:
+) -> OperationRefused | NoSuchMember | None:
     if not layout.may_hold_data(name):
         return NoSuchMember(name)
     if not is_first(name):
-        return Refused(
+        return OperationRefused(
             "not_a_host",
             f"{name} is one process of {host_of(name)}. Name the whole host. To have fewer "
             f"processes, lower node.processes on {host_of(name)} and restart it. For fewer disks, "
             "use `dynamo disk remove`.",
         )
     if layout.stage == "going":
-        return Refused("change_under_way", NEARLY_THROUGH)
-    is_up = any(liveness.get(member, "dead") in HERE for member in layout.members_of(name))
+        return OperationRefused("change_under_way", ALMOST_FINISHED)
+    is_up = any(liveness.get(member, "dead") in LIVE_STATES for member in layout.members_of(name))
     return _refusal_by_liveness(kind, name, is_up, host_of(me))
 
 
-def _refusal_by_liveness(kind: str, name: str, is_up: bool, me: str) -> Refused | None:
+def _refusal_by_liveness(kind: str, name: str, is_up: bool, me: str) -> OperationRefused | None:
     """Allow decommissioning only for live hosts, and removal only for dead ones."""
     if kind == "remove" and name == me:
-        return Refused(
+        return OperationRefused(
             "leave_instead",
             f"{name} cannot remove itself. Let it leave (dynamo ring leave {name}), or stop it and "
             "remove it through another member.",
         )
     if kind == "remove" and is_up:
-        return Refused(
+        return OperationRefused(
             "not_dead",
             f"{name} is up. Let it leave, so that it hands over its data (dynamo ring leave "
             f"{name}). Or stop it first.",
         )
     if kind == "leave" and not is_up:
-        return Refused(
+        return OperationRefused(
             "not_alive",
             f"{name} is down and cannot hand over its data. Start it again, or remove it (dynamo "
             f"ring remove {name}).",
@@ -318,7 +322,7 @@ def _refusal_by_liveness(kind: str, name: str, is_up: bool, me: str) -> Refused 
     return None
 
 
-def _refusal_by_role(kind: str, name: str, layout: Layout) -> Refused | None:
+def _refusal_by_role(kind: str, name: str, layout: Layout) -> OperationRefused | None:
     """Reject decommissioning a host that is joining or leaving. It can still be removed."""
     is_removed = name in layout.removed and not layout.is_evicted(name)
     if not on_host(layout.next_members, name) and (kind == "leave" or is_removed):
@@ -327,19 +331,21 @@ def _refusal_by_role(kind: str, name: str, layout: Layout) -> Refused | None:
         reason = f"{name} is still joining. Wait until it has joined, or stop it and remove it."
     else:
         return None
-    return Refused("change_under_way", reason)
+    return OperationRefused("change_under_way", reason)
 
 
 def _refusal_by_size(
     kind: str, hosts: Sequence[str], layout: Layout, copies: int
-) -> Refused | None:
+) -> OperationRefused | None:
     """Reject a change that leaves no host, or fewer hosts than replicas."""
-    remaining_members = without(layout.next_members, *hosts)
+    remaining_members = without_members(layout.next_members, *hosts)
     name = next((host for host in hosts if on_host(layout.next_members, host)), hosts[0])
     if not remaining_members and kind == "leave":
-        return Refused("last_member", f"{name} is the last member. All data would be lost.")
+        return OperationRefused(
+            "last_member", f"{name} is the last member. All data would be lost."
+        )
     if not remaining_members:
-        return Refused(
+        return OperationRefused(
             "last_member",
             f"All other members are leaving. If {name} is permanently lost, start an "
             f"empty node under the name {name}, which copies their data.",
@@ -350,7 +356,7 @@ def _refusal_by_size(
         return None
     subject = "it" if len(hosts) == 1 else name
     alternative = f", or replace {subject} by starting an empty node under the name {name}"
-    return Refused(
+    return OperationRefused(
         "too_few_members",
         f"Without {format_names(hosts)} there are {host_count} members for {copies} replicas: add "
         f"a node first{alternative if kind == 'remove' else ''}, or send "
@@ -360,17 +366,19 @@ def _refusal_by_size(
 
 def _refusal_by_departures(
     kind: str, hosts: Sequence[str], layout: Layout, copies: int
-) -> Refused | None:
+) -> OperationRefused | None:
     """Reject a change in which live hosts leave, if the rest could lack acknowledged writes."""
-    leavers = [host for host in layout.hosts if layout.leaves_by_itself(host) and host not in hosts]
+    leavers = [
+        host for host in layout.hosts if layout.is_decommissioning(host) and host not in hosts
+    ]
     copies_before = min(copies, len(layout.hosts))
-    copies_after = min(copies, count_hosts(without(layout.next_members, *hosts)))
+    copies_after = min(copies, count_hosts(without_members(layout.next_members, *hosts)))
     if keeps_majorities(copies_before, copies_after) or (kind == "remove" and not leavers):
         return None
     # Their departure may be waiting for these hosts.
     commands = ", ".join(f"`dynamo ring cancel {quote(host)}`" for host in leavers)
     cancel_advice = f" Or cancel their departure first: {commands}." if leavers else ""
-    return Refused(
+    return OperationRefused(
         "change_under_way",
         f"Other members are leaving already. Without {format_names(hosts)} as well, data that only "
         f"these members hold would be lost. Try again when they have left.{cancel_advice}",
@@ -382,7 +390,7 @@ def _owners(ring: Ring, partition: int) -> tuple[str, ...]:
     return ring.owners(partition, min(ring.copies, len(ring.hosts)))
 
 
-def _transfers(
+def _plan_transfers(
     old_owners: tuple[str, ...], new_owners: tuple[str, ...], alive: AbstractSet[str]
 ) -> Iterator[tuple[str | None, str]]:
     """Yield (source, target) for each new owner of a partition.
@@ -404,7 +412,7 @@ def _transfers(
         )
 
 
-def _copy_size(ring: Ring, usage: Mapping[str, Held]) -> tuple[float, float]:
+def _mean_replica_size(ring: Ring, usage: Mapping[str, DataUsage]) -> tuple[float, float]:
     """Return the average number of objects and bytes in one replica of a partition."""
     reporters = [m.name for m in ring.members if m.name in usage]
     replica_count = sum(ring.partitions_owned(name) for name in reporters)
@@ -414,7 +422,7 @@ def _copy_size(ring: Ring, usage: Mapping[str, Held]) -> tuple[float, float]:
     return objects / replica_count, sum(usage[name].bytes for name in reporters) / replica_count
 
 
-def _grown(before: Ring, after: Ring) -> float:
+def _total_share_growth(before: Ring, after: Ring) -> float:
     """Return the total increase of the members' shares, in partition replicas."""
     shares = {m.name: before.share(m.name) for m in before.members}
     deltas = [after.share(m.name) - shares.get(m.name, 0.0) for m in after.members]

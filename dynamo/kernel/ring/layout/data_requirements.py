@@ -26,7 +26,7 @@ from dynamo.kernel.ring.layout.layout import keeps_majorities
 from dynamo.kernel.ring.recovery import Pair, Progress
 from dynamo.kernel.ring.ring import Ring
 
-MOVING_MAX = 32
+TRANSFERS_MAX = 32
 """The maximum number of transfers in a report."""
 
 
@@ -130,45 +130,45 @@ def owners_without_data(
     copy_counts: Iterable[int],
     *,
     removed: Collection[str],
-    there: Callable[[str], bool],
-    synced: Callable[[str], bool],
-    full: Collection[str] = (),
+    is_up: Callable[[str], bool],
+    is_synced: Callable[[str], bool],
+    full_members: Collection[str] = (),
 ) -> tuple[str, ...]:
     """Return the new owners of the first partition that none of them has pulled, or ().
 
-    `there(name)` is False for down members, and `synced(name)` is True for those with all their new
-    data. Members in `full` have no space to pull. A partition is ignored if each current owner is
-    either down and `removed`, or `full` and remains an owner.
+    `is_up(name)` is False for down members, and `is_synced(name)` is True for those with all their new
+    data. Members in `full_members` have no space to pull. A partition is ignored if each current owner is
+    either down and `removed`, or `full_members` and remains an owner.
     """
     for partition, copies in itertools.product(range(ring.partitions), sorted(set(copy_counts))):
         old_owners = ring.owners(partition, copies)
         new_owners = pending_ring.owners(partition, copies)
-        if set(new_owners) == set(old_owners) or any(synced(name) for name in new_owners):
+        if set(new_owners) == set(old_owners) or any(is_synced(name) for name in new_owners):
             continue
-        survivors = [name for name in old_owners if name not in removed or there(name)]
-        if not all(name in full and name in new_owners for name in survivors):
+        survivors = [name for name in old_owners if name not in removed or is_up(name)]
+        if not all(name in full_members and name in new_owners for name in survivors):
             return new_owners
     return ()
 
 
-def owners_left_behind(
+def find_stale_owners(
     old_ring: Ring,
     new_ring: Ring,
     copy_counts: Iterable[int],
     *,
     removed: Collection[str],
-    follows: Callable[[str], bool],
+    will_follow: Callable[[str], bool],
 ) -> tuple[str, ...]:
     """Return old owners of a partition that could serve stale strict reads, or ().
 
-    `follows(name)` is True if the member will learn of the new ring. A majority that does not still
+    `will_follow(name)` is True if the member will learn of the new ring. A majority that does not still
     forms a quorum in the old ring. Members in `removed` are never returned.
     """
     for partition, copies in itertools.product(
         range(old_ring.partitions), sorted(set(copy_counts))
     ):
         owners = old_ring.owners(partition, copies)
-        lagging_owners = [name for name in owners if not follows(name)]
+        lagging_owners = [name for name in owners if not will_follow(name)]
         if len(lagging_owners) < majority(len(owners)) or set(owners) == set(
             new_ring.owners(partition, copies)
         ):
@@ -186,13 +186,13 @@ def pull_requirements(
     copy_counts: Iterable[int],
     *,
     removed: Collection[str],
-    there: Callable[[str], bool],
-    taken: Callable[[Pair], bool],
+    is_up: Callable[[str], bool],
+    is_pulled: Callable[[Pair], bool],
     needs_all_owners: Collection[tuple[int, int]] = (),
 ) -> PullRequirements:
     """Return what `me` must pull before reads switch to the ring `pending_ring`.
 
-    `there(name)` is False for down members, and `taken(pair)` is True for finished pulls. Down
+    `is_up(name)` is False for down members, and `is_pulled(pair)` is True for finished pulls. Down
     owners are awaited if a majority needs them, unless they are `removed`. Partitions in
     `needs_all_owners` have an incomplete source or shrink too far, so a majority is not enough.
     """
@@ -203,7 +203,7 @@ def pull_requirements(
         sources = [
             owner
             for owner in owners
-            if owner == me or there(owner) or taken((partition, owner, copies))
+            if owner == me or is_up(owner) or is_pulled((partition, owner, copies))
         ]
         absent_owners = [owner for owner in owners if owner not in sources and owner not in removed]
         owner_count = len(sources) + len(absent_owners)

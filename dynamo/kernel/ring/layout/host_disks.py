@@ -41,9 +41,9 @@ class HostDisk(msgspec.Struct, frozen=True, omit_defaults=True):
 
 @attrs.define(eq=False)
 class HostDisks:
-    """The current disk list of this host. The disks feature may replace `listed` at any time."""
+    """The current disk list of this host. The disks feature may replace `entries` at any time."""
 
-    listed: tuple[HostDisk, ...] = ()
+    entries: tuple[HostDisk, ...] = ()
 
 
 def digest_disks(disks: Sequence[HostDisk]) -> int:

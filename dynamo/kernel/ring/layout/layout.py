@@ -26,7 +26,7 @@ from typing import Literal
 
 import msgspec
 
-from dynamo.kernel.hosts import belongs_to, by_host, host_of, hosts_of, is_first
+from dynamo.kernel.hosts import belongs_to, host_of, hosts_of, is_first, members_by_host
 from dynamo.kernel.ring.ring import RingMember
 
 BIRTH_BITS = 48
@@ -100,7 +100,7 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """Return True if the member is in the ring that reads use."""
         return name in self._names[0]
 
-    def knows(self, name: str) -> bool:
+    def has_member(self, name: str) -> bool:
         """Return True if the member is in either ring."""
         read_names, second_names = self._names
         return name in read_names or name in second_names
@@ -110,26 +110,26 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     def list_rebuilt(self) -> list[str]:
         """Return the evicted members whose removal is complete."""
-        return [member.name for member in self.evicted if not self.knows(member.name)]
+        return [member.name for member in self.evicted if not self.has_member(member.name)]
 
     def may_hold_data(self, name: str) -> bool:
         """Return True for a member of either ring, and for one that may rejoin with its data."""
-        return self.knows(name) or self.is_evicted(name)
+        return self.has_member(name) or self.is_evicted(name)
 
     def role(self, name: str) -> Literal["joining", "active", "leaving"]:
         """Return a member's role in the ring. A node that is in neither ring counts as joining."""
         read_names, second_names = self._names
         if name in (second_names if self.stage == "coming" else read_names):
             return "active" if name in read_names else "joining"
-        return "leaving" if self.knows(name) else "joining"
+        return "leaving" if self.has_member(name) else "joining"
 
-    def leaves_by_itself(self, name: str) -> bool:
+    def is_decommissioning(self, name: str) -> bool:
         """Return True if the member is being decommissioned rather than removed."""
         return self.role(name) == "leaving" and name not in self.removed
 
     def has_handed_over(self, name: str) -> bool:
         """Return True if the member is being decommissioned and has transferred all its data."""
-        return self.stage == "going" and self.leaves_by_itself(name)
+        return self.stage == "going" and self.is_decommissioning(name)
 
     def names(self) -> tuple[str, ...]:
         """Return the names of all members of both rings, sorted."""
@@ -159,17 +159,17 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """True if a ring balances fragments. Releases before 0.5.0 would compute other holders."""
         return any(member.balances_fragments for member in (*self.members, *self.second_members))
 
-    def continues(self, earlier: Layout) -> bool:
+    def descends_from(self, earlier: Layout) -> bool:
         """Return True if this layout descends from `earlier`.
 
         If two members have removed each other, their lineages have diverged.
         """
         return earlier.birth in (self.birth, *self.former_births)
 
-    def found_cluster(self, members: Iterable[RingMember], birth: int, key: bytes = b"") -> Layout:
+    def bootstrap(self, members: Iterable[RingMember], birth: int, key: bytes = b"") -> Layout:
         """Return the first layout of a cluster."""
         assert self.version == 0, "a cluster is founded once"
-        return Layout(1, birth, _sorted(members), key=key)
+        return Layout(1, birth, _sort_by_name(members), key=key)
 
     def change(
         self, members: Iterable[RingMember], removed: str = "", lost: Iterable[str] = ()
@@ -180,7 +180,7 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         allowed while the old ring drains. `removed` is a permanently lost host, and `lost` lists
         members whose disks are lost. Evicted members among `members` are readmitted.
         """
-        target_members = _sorted(members)
+        target_members = _sort_by_name(members)
         assert self.stage != "going", "the old ring has to drain before the next change"
         leavers = self._names[0] - {member.name for member in target_members}
         removed_names = tuple(sorted(leavers & {*self.removed, *self.members_of(removed), *lost}))
@@ -189,9 +189,12 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         if target_members == self.members:
             return self._successor(members=target_members)
         if len(self.hosts) == 2 and removed in removed_names:
-            return self._go_on_alone(removed, target_members)
+            return self._remove_unilaterally(removed, target_members)
         return self._successor(
-            members=self.members, second=target_members, coming=True, removed=removed_names
+            members=self.members,
+            second_members=target_members,
+            is_pending=True,
+            removed=removed_names,
         )
 
     def remove_hosts(self, hosts: Sequence[str]) -> Layout | None:
@@ -200,15 +203,15 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         lost_members = [name for host in hosts for name in self.members_of(host)]
         base = self.without_evicted(hosts)
         successor = base.change(
-            without(self.next_members, *hosts), removed=voter, lost=lost_members
+            without_members(self.next_members, *hosts), removed=voter, lost=lost_members
         )
         return successor or self.forget_evicted(hosts)
 
     def evict(self, names: Collection[str]) -> Layout | None:
         """Return the layout that removes hosts or members, but lets them rejoin. See `change`."""
-        remaining_members = without(self.next_members, *names)
+        remaining_members = without_members(self.next_members, *names)
         members = [member for member in self.next_members if member not in remaining_members]
-        base = msgspec.structs.replace(self, evicted=_sorted((*self.evicted, *members)))
+        base = msgspec.structs.replace(self, evicted=_sort_by_name((*self.evicted, *members)))
         return base.change(remaining_members, lost=[member.name for member in members])
 
     def forget_evicted(self, names: Collection[str]) -> Layout | None:
@@ -218,7 +221,7 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     def without_evicted(self, names: Collection[str]) -> Layout:
         """Return the same version of the layout, in which these hosts or members cannot rejoin."""
-        return msgspec.structs.replace(self, evicted=without(self.evicted, *names))
+        return msgspec.structs.replace(self, evicted=without_members(self.evicted, *names))
 
     def with_removed(self, names: Iterable[str]) -> Layout:
         """Return the same version of the layout, in which these members count as removed."""
@@ -237,7 +240,7 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """Return the layout in which reads use the pending ring, and the old one is draining."""
         assert self.stage == "coming", "no ring is pending"
         return self._successor(
-            members=self.second_members, second=self.members, removed=self.removed
+            members=self.second_members, second_members=self.members, removed=self.removed
         )
 
     def finish(self) -> Layout:
@@ -253,22 +256,24 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         assert self.stage == "going", "no ring is draining"
         return msgspec.structs.replace(self, second_members=(), removed=())
 
-    def _go_on_alone(self, removed_host: str, target_members: tuple[RingMember, ...]) -> Layout:
+    def _remove_unilaterally(
+        self, removed_host: str, target_members: tuple[RingMember, ...]
+    ) -> Layout:
         """Return the layout after one of two hosts has removed the other without its vote.
 
         The other host may have done the same, so a new lineage id keeps the two rings apart. The
         old ring ends immediately, or that host could rejoin it and be evicted permanently. Further
         members in `target_members` become pending.
         """
-        remaining_members = without(self.members, removed_host)
+        remaining_members = without_members(self.members, removed_host)
         names = [member.name for member in remaining_members]
         seed = f"{self.birth} {self.version + 1} {names}".encode()
         birth_bits = int.from_bytes(blake2b(seed, digest_size=BIRTH_BITS // 8).digest())
         is_growing = target_members != remaining_members
         successor = self._successor(
             members=remaining_members,
-            second=target_members if is_growing else (),
-            coming=is_growing,
+            second_members=target_members if is_growing else (),
+            is_pending=is_growing,
         )
         return msgspec.structs.replace(
             successor,
@@ -290,24 +295,24 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @cached_property
     def _by_host(self) -> dict[str, tuple[str, ...]]:
-        return by_host(self.names())
+        return members_by_host(self.names())
 
     def _successor(
         self,
         *,
         members: tuple[RingMember, ...],
-        second: tuple[RingMember, ...] = (),
-        coming: bool = False,
+        second_members: tuple[RingMember, ...] = (),
+        is_pending: bool = False,
         removed: tuple[str, ...] = (),
     ) -> Layout:
         return msgspec.structs.replace(
             self,
             version=self.version + 1,
             members=members,
-            second_members=second,
-            coming=coming,
+            second_members=second_members,
+            coming=is_pending,
             removed=removed,
-            evicted=self._still_evicted(second if coming else members),
+            evicted=self._still_evicted(second_members if is_pending else members),
         )
 
     def _still_evicted(self, next_members: Iterable[RingMember]) -> tuple[RingMember, ...]:
@@ -344,9 +349,11 @@ def keeps_majorities(before: int, after: int) -> bool:
     return (before - 1) // 2 <= after // 2
 
 
-def with_member(members: Iterable[RingMember], *host_members: RingMember) -> tuple[RingMember, ...]:
+def with_host_members(
+    members: Iterable[RingMember], *host_members: RingMember
+) -> tuple[RingMember, ...]:
     """Return `members` with all members of one host replaced by `host_members`."""
-    return (*without(members, host_of(host_members[0].name)), *host_members)
+    return (*without_members(members, host_of(host_members[0].name)), *host_members)
 
 
 def on_host(members: Iterable[RingMember], host: str) -> tuple[RingMember, ...]:
@@ -354,7 +361,7 @@ def on_host(members: Iterable[RingMember], host: str) -> tuple[RingMember, ...]:
     return tuple(m for m in members if host_of(m.name) == host)
 
 
-def without(members: Iterable[RingMember], *names: str) -> tuple[RingMember, ...]:
+def without_members(members: Iterable[RingMember], *names: str) -> tuple[RingMember, ...]:
     """Return the ring without some members. For the name of a host, leave out all its members."""
     return tuple(m for m in members if not any(belongs_to(m.name, name) for name in names))
 
@@ -364,42 +371,44 @@ def count_hosts(members: Iterable[RingMember]) -> int:
     return len(hosts_of(m.name for m in members))
 
 
-def _sorted(members: Iterable[RingMember]) -> tuple[RingMember, ...]:
+def _sort_by_name(members: Iterable[RingMember]) -> tuple[RingMember, ...]:
     return tuple(sorted(members, key=lambda m: m.name))
 
 
-Lack = Literal["", "presence", "use", "data"]
+MissingStep = Literal["", "presence", "use", "data"]
 """What a ring change awaits from a member: being up, adopting the layout, or pulling its data."""
 
 
-def missing_step(layout: Layout, name: str, *, there: bool, uses: int, synced: int) -> Lack:
+def missing_step(
+    layout: Layout, name: str, *, is_up: bool, acked_version: int, synced_version: int
+) -> MissingStep:
     """Return what a member must still do before the layout can advance, or "".
 
-    `uses` is the layout version that the member has acknowledged. `synced` is the version for which
+    `acked_version` is the layout version that the member has acknowledged. `synced_version` is the version for which
     it holds all data that it should own.
     """
     if layout.stage == "steady":
         return ""
     is_pending = layout.stage == "coming"
-    if not there:
+    if not is_up:
         # A leaving member may hold the only replica of some data, such as hints.
-        must_hand_over = layout.leaves_by_itself(name) and synced < layout.version
+        must_hand_over = layout.is_decommissioning(name) and synced_version < layout.version
         is_needed = must_hand_over or not layout.in_ring(name)
         return "presence" if is_pending and is_needed else ""
-    if uses < layout.version:
+    if acked_version < layout.version:
         return "use"
-    return "data" if is_pending and synced < layout.version else ""
+    return "data" if is_pending and synced_version < layout.version else ""
 
 
-FOLLOWING = "Older requests must end there first. Stop a member that stays behind for minutes."
+LAGGING_ADVICE = "Older requests must end there first. Stop a member that stays behind for minutes."
 
 
-def describe_waiting(layout: Layout, missing_steps: Iterable[tuple[str, Lack]]) -> list[str]:
+def describe_waiting(layout: Layout, missing_steps: Iterable[tuple[str, MissingStep]]) -> list[str]:
     """Describe, for operators, which running members a ring change is waiting for."""
     by_name = dict(missing_steps)
     reasons = []
     if lagging_hosts := ", ".join(hosts_of(name for name in by_name if by_name[name] == "use")):
-        reasons.append(f"Not yet using layout {layout.version}: {lagging_hosts}. {FOLLOWING}")
+        reasons.append(f"Not yet using layout {layout.version}: {lagging_hosts}. {LAGGING_ADVICE}")
     if copying_hosts := ", ".join(hosts_of(name for name in by_name if by_name[name] == "data")):
         reasons.append(
             f"Still copying data that they will own, or handing over hints: {copying_hosts}."

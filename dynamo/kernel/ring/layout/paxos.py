@@ -39,7 +39,7 @@ class AcceptorState(msgspec.Struct, frozen=True, array_like=True):
     value: Layout | None = None
     """The layout accepted with the ballot `accepted`."""
 
-    def about(self, version: int) -> AcceptorState:
+    def for_version(self, version: int) -> AcceptorState:
         """Return the state for this version.
 
         It is empty if nothing was promised for the version yet.
@@ -100,7 +100,7 @@ class LayoutProposal:
     """The quorum size. Votes of acceptors that lost their state count only if all acceptors
     vote."""
 
-    gone: frozenset[str] = frozenset()
+    exempt: frozenset[str] = frozenset()
     """Acceptors that are down and removed by the change. Unanimity does not require them."""
 
     chosen: Layout | None = None
@@ -108,7 +108,7 @@ class LayoutProposal:
 
     _promises: dict[str, AcceptorState] = attrs.field(factory=dict)
     _accepts: set[str] = attrs.field(factory=set)
-    _forgot: set[str] = attrs.field(factory=set)
+    _forgetful: set[str] = attrs.field(factory=set)
 
     def add_promise(self, name: str, promise: AcceptorState, *, forgot: bool = False) -> None:
         """Count an acceptor's promise.
@@ -117,42 +117,42 @@ class LayoutProposal:
         """
         if name in self.acceptor_names and self.chosen is None:
             self._promises.setdefault(name, promise)
-            self._forgot |= {name} if forgot else set()
+            self._forgetful |= {name} if forgot else set()
 
     def add_accept(self, name: str, *, forgot: bool = False) -> None:
         """Count an acceptor's vote for the value."""
         if name in self.acceptor_names:
             self._accepts.add(name)
-            self._forgot |= {name} if forgot else set()
+            self._forgetful |= {name} if forgot else set()
 
     @property
-    def heard(self) -> bool:
+    def has_promise_quorum(self) -> bool:
         """True once enough acceptors have promised."""
-        return self._enough(self._promises.keys())
+        return self._is_quorum(self._promises.keys())
 
     @property
-    def is_free(self) -> bool:
+    def can_use_own_value(self) -> bool:
         """True if a quorum has promised, and no earlier value must be proposed instead of our
         own."""
-        return self.heard and self.value_to_accept == self.value
+        return self.has_promise_quorum and self.value_to_accept == self.value
 
     def choose(self) -> Layout:
         """Choose the value that the acceptors should accept. Later promises are ignored."""
-        assert self.heard, "another value may have been decided"
+        assert self.has_promise_quorum, "another value may have been decided"
         self.chosen = self.value_to_accept
         return self.chosen
 
     @property
     def decided(self) -> bool:
-        return self._enough(self._accepts)
+        return self._is_quorum(self._accepts)
 
-    def _enough(self, names: Set[str]) -> bool:
+    def _is_quorum(self, names: Set[str]) -> bool:
         return Votes(
             needed=self.needed,
             present=names,
             absent=self.acceptor_names - set(names),
-            forgetful=self._forgot,
-            exempt=self.gone,
+            forgetful=self._forgetful,
+            exempt=self.exempt,
         ).can_decide
 
     @property
@@ -173,7 +173,7 @@ class LayoutProposal:
         the value, unless it says so or may have forgotten it.
         """
         dissenters = {name for name, promise in self._promises.items() if promise.value != value}
-        may_have_accepted = self.acceptor_names - (dissenters - self._forgot)
+        may_have_accepted = self.acceptor_names - (dissenters - self._forgetful)
         # A single vote may decide in a ring of two, or at bootstrap (see `acceptors`).
         one_vote_decides = len(self.acceptor_names) <= 2 or self.version == 1
         return len(may_have_accepted) >= (1 if one_vote_decides else self.needed)
@@ -205,7 +205,9 @@ def decided_alone(name: str, layout: Layout, vote: AcceptorState) -> Layout | No
     return value if names == {name} else None
 
 
-def given_up(value: Layout, names: Iterable[str], is_up: Callable[[str], bool]) -> frozenset[str]:
+def exempt_acceptors(
+    value: Layout, names: Iterable[str], is_up: Callable[[str], bool]
+) -> frozenset[str]:
     """Return the acceptors that are down, and that `value` removes from the ring for good."""
     removed = (name for name in names if name in value.removed and not value.is_evicted(name))
     return frozenset([name for name in removed if not is_up(name)])

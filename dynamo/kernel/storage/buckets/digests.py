@@ -17,14 +17,14 @@ _SUM_MARK = "#"
 _COMMON_FIELDS = Bucket.__struct_fields__.index("data_generation")
 """The number of bucket fields in releases before 0.5.0."""
 
-_BLANK = msgspec.msgpack.encode(Bucket(""))
-_COMMON_BLANK = msgspec.msgpack.encode(msgspec.structs.astuple(Bucket(""))[:_COMMON_FIELDS])
-_DEFAULT_TAIL = _BLANK[len(_COMMON_BLANK) :]
+_BLANK_STATE = msgspec.msgpack.encode(Bucket(""))
+_COMMON_BLANK_STATE = msgspec.msgpack.encode(msgspec.structs.astuple(Bucket(""))[:_COMMON_FIELDS])
+_DEFAULT_TAIL = _BLANK_STATE[len(_COMMON_BLANK_STATE) :]
 """The encoding of the later fields if they have their defaults."""
 
 
 def digest_state(state: Bucket) -> int:
-    return int.from_bytes(blake2b(_encode(state), digest_size=8).digest())
+    return int.from_bytes(blake2b(_encode_for_digest(state), digest_size=8).digest())
 
 
 def format_sum(digest_sum: int) -> str:
@@ -32,7 +32,7 @@ def format_sum(digest_sum: int) -> str:
     return f"{_SUM_MARK}{digest_sum >> 4:015x}"
 
 
-def is_sum(digest: str) -> bool:
+def is_sum_digest(digest: str) -> bool:
     return digest.startswith(_SUM_MARK)
 
 
@@ -42,15 +42,17 @@ def digest_sequentially(view: View, resident_states: Mapping[str, Bucket]) -> st
     states = {name.encode(): state for name, state in resident_states.items()}
     for row, data in view.scan("buckets", b""):
         # Decoding and encoding each tombstone would take several times as long.
-        is_plain = data.endswith(_DEFAULT_TAIL) and data.startswith(_BLANK[:1], SEAL_BYTES)
+        is_plain = data.endswith(_DEFAULT_TAIL) and data.startswith(_BLANK_STATE[:1], SEAL_BYTES)
         if is_plain and row not in states:
-            hasher.update(FORMAT + _COMMON_BLANK[:1] + data[SEAL_BYTES + 1 : -len(_DEFAULT_TAIL)])
+            hasher.update(
+                FORMAT + _COMMON_BLANK_STATE[:1] + data[SEAL_BYTES + 1 : -len(_DEFAULT_TAIL)]
+            )
         elif state := states.get(row) or STATE.decode_intact(row, data):
-            hasher.update(_encode(state))
+            hasher.update(_encode_for_digest(state))
     return hasher.hexdigest()
 
 
-def _encode(state: Bucket) -> bytes:
+def _encode_for_digest(state: Bucket) -> bytes:
     """Encode a bucket state for hashing, compatibly with older releases where they can exist."""
     if state.is_retaining:
         return BUCKET.encode(state)

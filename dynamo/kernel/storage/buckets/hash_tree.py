@@ -18,7 +18,7 @@ from dynamo.kernel.storage.row_codec import RowCodec
 
 TABLE = "bucket_index"
 
-_SUM = RowCodec(tuple[int, int], TABLE)
+_SUM_CODEC = RowCodec(tuple[int, int], TABLE)
 
 
 class RangeSum(NamedTuple):
@@ -46,21 +46,23 @@ class HashTree:
         return position.hex()[: self.depth]
 
     def read_sum(self, view: View, prefix: str = "") -> RangeSum:
-        return RangeSum(*_SUM.read(view, self._sum_row(prefix)) or ())
+        return RangeSum(*_SUM_CODEC.read(view, self._sum_row(prefix)) or ())
 
-    def split(self, view: View, prefix: str) -> dict[str, RangeSum]:
+    def split_range(self, view: View, prefix: str) -> dict[str, RangeSum]:
         """Return the non-empty ranges on the next level, by prefix. A leaf has none."""
         start = self.sum_tag + bytes([len(prefix) + 1]) + prefix.encode()
         rows = view.scan(TABLE, start, after_prefix(start))
-        return {row[2:].decode(): RangeSum(*_SUM.decode(row, data)) for row, data in rows}
+        return {row[2:].decode(): RangeSum(*_SUM_CODEC.decode(row, data)) for row, data in rows}
 
-    def cover(self, view: View, items_max: int, prefix: str = "") -> Iterator[tuple[str, RangeSum]]:
+    def cover_range(
+        self, view: View, items_max: int, prefix: str = ""
+    ) -> Iterator[tuple[str, RangeSum]]:
         """Divide a range into the largest ranges that are leaves or have at most `items_max`."""
-        for child, range_sum in self.split(view, prefix).items():
+        for child, range_sum in self.split_range(view, prefix).items():
             if range_sum.items <= items_max or len(child) == self.depth:
                 yield child, range_sum
             else:
-                yield from self.cover(view, items_max, child)
+                yield from self.cover_range(view, items_max, child)
 
     def scan(self, view: View, prefix: str, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yield the item rows of a range, from the position `start` on."""
@@ -78,7 +80,7 @@ class HashTree:
                 row = self._sum_row(prefix)
                 range_sum = self.read_sum(txn, prefix).plus(change)
                 if range_sum.items:
-                    txn.put(TABLE, row, _SUM.encode(row, (range_sum.items, range_sum.digest)))
+                    txn.put(TABLE, row, _SUM_CODEC.encode(row, (range_sum.items, range_sum.digest)))
                 else:
                     txn.delete(TABLE, row)
                 if prefix:

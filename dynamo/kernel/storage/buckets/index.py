@@ -56,9 +56,9 @@ class IndexedState(NamedTuple):
     """The day in `BY_DAY`, or None if the state is resident."""
 
 
-_ITEM = RowCodec(IndexedState, TABLE)
-_NAME = RowCodec(str, TABLE)
-_NUMBER = RowCodec(int, TABLE)
+_ITEM_CODEC = RowCodec(IndexedState, TABLE)
+_NAME_CODEC = RowCodec(str, TABLE)
+_HEADER_CODEC = RowCodec(int, TABLE)
 
 
 def is_valid(engine: Engine, incarnation: int) -> bool:
@@ -66,15 +66,15 @@ def is_valid(engine: Engine, incarnation: int) -> bool:
     view = engine.view()
     try:
         is_complete = BY_NAME.read_sum(view).items == engine.count("buckets")
-        return is_complete and _NUMBER.read(view, _HEADER) == incarnation
+        return is_complete and _HEADER_CODEC.read(view, _HEADER) == incarnation
     except Corrupt:
         return False
 
 
-def renew(txn: Transaction, old_incarnation: int, incarnation: int) -> None:
+def renew_header(txn: Transaction, old_incarnation: int, incarnation: int) -> None:
     """Keep a valid index valid while the stored incarnation changes."""
-    if _NUMBER.decode_intact(_HEADER, txn.get(TABLE, _HEADER)) == old_incarnation:
-        txn.put(TABLE, _HEADER, _NUMBER.encode(_HEADER, incarnation))
+    if _HEADER_CODEC.decode_intact(_HEADER, txn.get(TABLE, _HEADER)) == old_incarnation:
+        txn.put(TABLE, _HEADER, _HEADER_CODEC.encode(_HEADER, incarnation))
     else:
         invalidate(txn)
 
@@ -95,7 +95,7 @@ def rebuild(engine: Engine, incarnation: int) -> None:
         start = range_start
         while start:
             start = _index_batch(engine, start, stop)
-    header = _NUMBER.encode(_HEADER, incarnation)
+    header = _HEADER_CODEC.encode(_HEADER, incarnation)
     sole_outcome(engine.commit([lambda txn: txn.put(TABLE, _HEADER, header)]))
 
 
@@ -165,12 +165,12 @@ def scan_permissions(view: View, bucket_id: bytes) -> Iterator[Bucket]:
 
 
 def list_resident(view: View) -> list[str]:
-    return sorted(_NAME.decode(*row) for row in _scan(view, _RESIDENT))
+    return sorted(_NAME_CODEC.decode(*row) for row in _scan_tag(view, _RESIDENT))
 
 
 def read_uncleaned(view: View) -> dict[bytes, str]:
     """Return the names of the purged buckets that may still have records, by bucket id."""
-    return {row[1:]: _NAME.decode(row, data) for row, data in _scan(view, _UNCLEANED)}
+    return {row[1:]: _NAME_CODEC.decode(row, data) for row, data in _scan_tag(view, _UNCLEANED)}
 
 
 def mark_cleaned(txn: Transaction, bucket_id: bytes) -> None:
@@ -182,7 +182,7 @@ def is_purged(view: View, bucket_id: bytes) -> bool:
 
 
 def read_purged_name(view: View, bucket_id: bytes) -> str | None:
-    return _NAME.read(view, _PURGED + bucket_id)
+    return _NAME_CODEC.read(view, _PURGED + bucket_id)
 
 
 def scan_by_name(
@@ -190,21 +190,21 @@ def scan_by_name(
 ) -> Iterator[tuple[bytes, IndexedState]]:
     """Yield the positions and items in a range of `BY_NAME`."""
     for row, data in BY_NAME.scan(view, prefix, start):
-        yield row[1:], _ITEM.decode(row, data)
+        yield row[1:], _ITEM_CODEC.decode(row, data)
 
 
 def list_by_day(view: View, prefix: str) -> list[str]:
     """Return the names in a range of `BY_DAY`."""
     names = []
     for row, _ in BY_DAY.scan(view, prefix):
-        state = _ITEM.read(view, BY_NAME.item_tag + row[1 + _DAY_BYTES :])
+        state = _ITEM_CODEC.read(view, BY_NAME.item_tag + row[1 + _DAY_BYTES :])
         if state is None:
             raise Corrupt(f"A row of {TABLE} is missing.")
         names.append(state.name)
     return names
 
 
-def _scan(view: View, tag: bytes) -> Iterator[tuple[bytes, bytes]]:
+def _scan_tag(view: View, tag: bytes) -> Iterator[tuple[bytes, bytes]]:
     return view.scan(TABLE, tag, after_prefix(tag))
 
 
@@ -242,45 +242,45 @@ class IndexWriter:
         day = None
         if not needs_memory(state) or (bucket_id and is_purged(self._txn, bucket_id)):
             day = wall_ms_of(state.stamp) // _DAY_MS % 256**_DAY_BYTES
-        self._replace(IndexedState(digest_state(state), state.name, day))
+        self._replace_item(IndexedState(digest_state(state), state.name, day))
 
     def put_corrupt(self, name: str) -> None:
         """Index a corrupt row as resident, so that each start notices it."""
-        self._replace(IndexedState(0, name, None))
+        self._replace_item(IndexedState(0, name, None))
 
     def flush(self) -> None:
         for tree, changes in self._changes.items():
             tree.add_sums(self._txn, changes)
             changes.clear()
 
-    def _replace(self, new_item: IndexedState) -> None:
+    def _replace_item(self, new_item: IndexedState) -> None:
         txn = self._txn
         position = blake2b(new_item.name.encode(), digest_size=16).digest()
         row = BY_NAME.item_tag + position
-        old_item = _ITEM.read(txn, row)
+        old_item = _ITEM_CODEC.read(txn, row)
         if old_item == new_item:
             return
         if old_item is not None:
-            txn.delete(TABLE, self._count(position, old_item, -1))
-        txn.put(TABLE, row, _ITEM.encode(row, new_item))
+            txn.delete(TABLE, self._count_item(position, old_item, -1))
+        txn.put(TABLE, row, _ITEM_CODEC.encode(row, new_item))
         self._put_name(
-            self._count(position, new_item, 1), new_item.name if new_item.day is None else ""
+            self._count_item(position, new_item, 1), new_item.name if new_item.day is None else ""
         )
 
-    def _count(self, position: bytes, state: IndexedState, sign: int) -> bytes:
+    def _count_item(self, position: bytes, state: IndexedState, sign: int) -> bytes:
         """Add an item to the sums, or subtract it. Return the row that marks its residence."""
         change = RangeSum(sign, sign * state.digest)
-        self._add(BY_NAME, position, change)
+        self._add_change(BY_NAME, position, change)
         if state.day is None:
             return _RESIDENT + position
         day_position = state.day.to_bytes(_DAY_BYTES) + position
-        self._add(BY_DAY, day_position, change)
+        self._add_change(BY_DAY, day_position, change)
         return BY_DAY.item_tag + day_position
 
-    def _add(self, tree: HashTree, position: bytes, change: RangeSum) -> None:
+    def _add_change(self, tree: HashTree, position: bytes, change: RangeSum) -> None:
         changes = self._changes[tree]
         leaf = tree.leaf_of(position)
         changes[leaf] = change.plus(changes.get(leaf, RangeSum()))
 
     def _put_name(self, row: bytes, name: str) -> None:
-        self._txn.put(TABLE, row, _NAME.encode(row, name))
+        self._txn.put(TABLE, row, _NAME_CODEC.encode(row, name))

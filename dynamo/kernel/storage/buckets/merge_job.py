@@ -15,7 +15,7 @@ from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.row_codec import STATE
 from dynamo.kernel.storage.state.store_format import mark_retaining
 
-SPREADING = b"spreading:"
+REREPLICATION_PREFIX = b"spreading:"
 """Key prefix in `meta`, followed by a bucket id, for buckets that are being re-replicated. The
 value is the previous replication factor."""
 
@@ -27,19 +27,19 @@ class MergeOutcome:
     states: list[Bucket] = attrs.Factory(list)
     """The merged state for each incoming one."""
 
-    purged: dict[bytes, str] = attrs.Factory(dict)
-    """The names of the purged buckets by id. With an index, only those in `uncleaned`."""
+    purged_names: dict[bytes, str] = attrs.Factory(dict)
+    """The names of the purged buckets by id. With an index, only those in `uncleaned_ids`."""
 
-    uncleaned: set[bytes] = attrs.Factory(set)
+    uncleaned_ids: set[bytes] = attrs.Factory(set)
     """The purged buckets that may have records."""
 
     permissions: list[Bucket] = attrs.Factory(list)
     """The permissions of the buckets that were purged, or are stored again."""
 
-    orphaned: set[str] = attrs.Factory(set)
+    orphaned_names: set[str] = attrs.Factory(set)
     """The names of those permissions and states that the index lists for purged buckets."""
 
-    spreading: dict[bytes, int] = attrs.Factory(dict)
+    previous_copies: dict[bytes, int] = attrs.Factory(dict)
     """The previous replication factor of each bucket whose factor has changed, by id."""
 
     digest_change: int = 0
@@ -52,9 +52,9 @@ class BucketMergeJob:
     """Merges `incoming`. The other arguments are those of the `BucketTable`."""
 
     incoming: Sequence[Bucket]
-    resident: Mapping[str, Bucket]
+    resident_states: Mapping[str, Bucket]
     sizes: Container[bytes]
-    spreading: Mapping[bytes, int]
+    previous_copies: Mapping[bytes, int]
     default_copies: int
 
     def run(self, txn: Transaction, *, is_indexed: bool) -> MergeOutcome:
@@ -65,8 +65,9 @@ class BucketMergeJob:
         if not (is_indexed and index.has_header(txn)):
             index.invalidate(txn)
             return outcome
-        outcome.purged = {
-            bucket_id: outcome.purged[bucket_id] for bucket_id in sorted(outcome.uncleaned)
+        outcome.purged_names = {
+            bucket_id: outcome.purged_names[bucket_id]
+            for bucket_id in sorted(outcome.uncleaned_ids)
         }
         try:
             outcome.digest_change = _update_index(txn, changes)
@@ -77,7 +78,7 @@ class BucketMergeJob:
             if (bucket_id := bucket_id_of_permission(state.name)) and index.is_purged(
                 txn, bucket_id
             ):
-                outcome.orphaned.add(state.name)
+                outcome.orphaned_names.add(state.name)
         return outcome
 
     def _merge(
@@ -87,7 +88,7 @@ class BucketMergeJob:
         row = incoming.name.encode()
         data = txn.get("buckets", row)
         stored_state = STATE.decode_intact(row, data)
-        known_state = stored_state or self.resident.get(incoming.name)
+        known_state = stored_state or self.resident_states.get(incoming.name)
         if data is not None and known_state is None:
             outcome.corruption = Corrupt("A corrupt state was replaced.")
         old = known_state or Bucket(incoming.name)
@@ -101,40 +102,40 @@ class BucketMergeJob:
         outcome.digest_change += digest_state(new) - (
             digest_state(known_state) if known_state else 0
         )
-        self._begin_spreading(txn, old, new, outcome.spreading)
-        self._note_purges(txn, old, new, outcome)
+        self._begin_rereplication(txn, old, new, outcome.previous_copies)
+        self._record_purges(txn, old, new, outcome)
         return old, new
 
-    def _begin_spreading(
+    def _begin_rereplication(
         self, txn: Transaction, old: Bucket, new: Bucket, previous_copies: dict[bytes, int]
     ) -> None:
         old_buckets = old.stored_buckets()
         for bucket_id, bucket in new.stored_buckets().items():
-            old_copies = self._copies(old_buckets.get(bucket_id, bucket))
-            if old_copies != self._copies(bucket):
+            old_copies = self._copies_of(old_buckets.get(bucket_id, bucket))
+            if old_copies != self._copies_of(bucket):
                 # After two consecutive increases, only the original owners have the files.
-                old_copies = min(old_copies, self.spreading.get(bucket_id, old_copies))
-                txn.put("meta", SPREADING + bucket_id, old_copies.to_bytes(4))
+                old_copies = min(old_copies, self.previous_copies.get(bucket_id, old_copies))
+                txn.put("meta", REREPLICATION_PREFIX + bucket_id, old_copies.to_bytes(4))
                 previous_copies[bucket_id] = old_copies
 
-    def _copies(self, bucket: Bucket) -> int:
+    def _copies_of(self, bucket: Bucket) -> int:
         return bucket.properties.n or self.default_copies
 
-    def _note_purges(
+    def _record_purges(
         self, txn: Transaction, old: Bucket, new: Bucket, outcome: MergeOutcome
     ) -> None:
         old_buckets = old.stored_buckets()
         for bucket_id in index.list_purged_ids(old, new):
-            outcome.purged[bucket_id] = new.name
+            outcome.purged_names[bucket_id] = new.name
             if bucket_id in old_buckets or index.has_records(txn, bucket_id):
-                outcome.uncleaned.add(bucket_id)
+                outcome.uncleaned_ids.add(bucket_id)
             if bucket_id in old_buckets or bucket_id in self.sizes:
                 outcome.permissions += index.scan_permissions(txn, bucket_id)
         # A deletion by an older release may have purged a bucket that is retained or undeleted.
         for bucket_id in new.stored_buckets() if new.is_retaining else ():
             if bucket_id not in old_buckets:
-                outcome.purged.pop(bucket_id, None)
-                outcome.uncleaned.discard(bucket_id)
+                outcome.purged_names.pop(bucket_id, None)
+                outcome.uncleaned_ids.discard(bucket_id)
                 outcome.permissions += index.scan_permissions(txn, bucket_id)
 
 

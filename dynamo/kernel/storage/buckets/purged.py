@@ -17,7 +17,7 @@ class PurgedBuckets:
     """The ids of purged buckets. The commit thread reads them while the reactor changes them."""
 
     _engine: Engine
-    _stored: Container[bytes]
+    _stored_ids: Container[bytes]
     """The ids of the live and retained buckets. A purge takes effect when the id leaves them."""
 
     unindexed: dict[bytes, str] | None = attrs.field(factory=dict)
@@ -35,7 +35,7 @@ class PurgedBuckets:
         """Return True for a purged bucket. A job passes its transaction as `view`."""
         if (names := self.unindexed) is not None:
             return bucket_id in names
-        if bucket_id in self._stored:
+        if bucket_id in self._stored_ids:
             return False
         return index.is_purged(view or self._engine.view(), bucket_id)
 
@@ -43,7 +43,7 @@ class PurgedBuckets:
         """Return the name of a purged bucket, and None for any other id."""
         if (names := self.unindexed) is not None:
             return names.get(bucket_id)
-        if bucket_id in self._stored:
+        if bucket_id in self._stored_ids:
             return None
         try:
             return index.read_purged_name(view or self._engine.view(), bucket_id)

@@ -16,14 +16,14 @@ class TableSummary(NamedTuple):
     digest: int
     """The sum of the digests of all states."""
 
-    purged: dict[bytes, str]
+    purged_names: dict[bytes, str]
     """The names of the purged buckets, by bucket id."""
 
-    uncleaned: list[bytes]
+    uncleaned_ids: list[bytes]
     """Those that have records on this node."""
 
 
-def summarize(states: Iterable[Bucket], view: View) -> TableSummary:
+def summarize_table(states: Iterable[Bucket], view: View) -> TableSummary:
     digest = 0
     purged_names = {}
     for state in states:

@@ -11,7 +11,7 @@ from functools import partial
 import attrs
 
 from dynamo.runtime.folder import Folder
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.worker_threads import Executor
 
 KEEP_RECORDS = "keep_records"
 """Serve the records that no other owner can confirm."""
@@ -24,11 +24,11 @@ RECLAIM_NAME = "reclaim_name"
 
 
 @attrs.frozen
-class Decisions:
+class DecisionMarkers:
     """The marker files in a data directory. An unreadable directory has decided nothing."""
 
     _directory: Folder
-    _in_thread: Run
+    _in_thread: Executor
 
     async def find(self, *names: str) -> str:
         """Return the one of these markers that exists, or "" if none or several do."""
@@ -42,7 +42,7 @@ class Decisions:
             with suppress(OSError):
                 await self._in_thread(partial(self._directory.remove, name))
 
-    def take(self, name: str) -> bool:
+    def consume(self, name: str) -> bool:
         """Remove a marker at startup. Return True if it existed. Blocks, and raises `OSError`."""
         if name not in self._directory.sizes():
             return False

@@ -20,9 +20,9 @@ from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.record_reader import RecordReader
 from dynamo.kernel.storage.state.layout_store import LayoutStore
-from dynamo.kernel.storage.state.node_state import FILE, NodeState
+from dynamo.kernel.storage.state.node_state import INODE_KEY, NodeState
 from dynamo.log import make_logger
-from dynamo.runtime.paths import ABSENT
+from dynamo.runtime.paths import ABSENT_ERRORS
 
 log = make_logger()
 
@@ -47,7 +47,7 @@ def check_directory(
     """Raise `DynamoError` if the data directory belongs to another node or cluster, or to a member
     that has left the ring."""
     check_owner(config, node_of(node_state.actor), node_state.cluster)
-    if layout_store.out:
+    if layout_store.has_left:
         raise OutOfRing(
             f"{config.node.data_dir} belongs to a member that left the ring or was removed. It may "
             "hold files that were deleted since then. To join again, set node.data_dir to a new "
@@ -99,17 +99,17 @@ def detect_copied_directory(engine: Engine, data_dir: str | os.PathLike[str], rn
     """
     try:
         file_stat = os.stat(os.path.join(data_dir, "store", "data.mdb"))
-    except ABSENT:
+    except ABSENT_ERRORS:
         return False  # The store is in memory.
     inode = b"%d" % file_stat.st_ino
-    stored_inode = read_fact(engine.view(), FILE)
+    stored_inode = read_fact(engine.view(), INODE_KEY)
     if stored_inode == inode:
         return False
     has_moved = stored_inode is not None
     actor_epoch = random_epoch(rng)
 
     def job(txn: Transaction) -> None:
-        write_fact(txn, FILE, inode)
+        write_fact(txn, INODE_KEY, inode)
         if has_moved:
             actor_epochs.start_actor_epoch(txn, actor_epoch)
 

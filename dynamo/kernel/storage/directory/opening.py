@@ -21,34 +21,34 @@ from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.actors import node_of, random_epoch
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.directory.identity import check_owner
-from dynamo.kernel.storage.disk.disk import HELD_BYTES, LocalDisk
+from dynamo.kernel.storage.disk.disk import PREALLOCATED_BYTES, LocalDisk
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.files import DirectoryLock, drop_cache, make_private_directory
-from dynamo.kernel.storage.disk.label import LABEL, ChunkLabel, read_label, read_members
+from dynamo.kernel.storage.disk.label import LABEL_FOLDER, ChunkLabel, read_label, read_members
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, LOCK_FILE
 from dynamo.kernel.storage.disk.quarantine import QUARANTINE, UNCLAIMED
 from dynamo.kernel.storage.disk.reserve import SpaceReserve
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_fact, write_fact
-from dynamo.kernel.storage.row_codec import LAYOUT, REMEMBERED
-from dynamo.kernel.storage.salvage.inspection import Inspection, inspect
+from dynamo.kernel.storage.row_codec import LAYOUT, MEMBER_LIST
+from dynamo.kernel.storage.salvage.inspection import Inspection, inspect_data_file
 from dynamo.kernel.storage.salvage.recheck import recheck_lost_records
 from dynamo.kernel.storage.salvage.replacement import RebuildInputs, replace_store
 from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
-from dynamo.kernel.storage.state.node_state import ACTOR, CLUSTER, IDENTITY, REMEMBERED_KEY
-from dynamo.kernel.storage.state.store_format import check_format, format_in
+from dynamo.kernel.storage.state.node_state import ACTOR, CLUSTER, IDENTITY, MEMBERS_KEY
+from dynamo.kernel.storage.state.store_format import check_format, highest_format
 from dynamo.log import make_logger
 from dynamo.runtime.paths import exists, has_entries, lexists
 
-STORE = b"store"
-RUN = b"run"
+STORE_ID_KEY = b"store"
+RUN_ID_KEY = b"run"
 """`meta` keys of the random store id and run id, which `dynamo.kernel.storage.disk.label` also
 writes beside the chunks."""
 
-CONSENT = "accept_loss"
+ACCEPT_LOSS_MARKER = "accept_loss"
 """Marker file with which an operator allows one start despite a missing store or missing chunks."""
 
-SUSPECT = "suspect"
+SUSPECT_MARKER = "suspect"
 """Marker file in `store` that triggers a full integrity check at the next start."""
 
 log = make_logger()
@@ -58,9 +58,9 @@ def request_integrity_check(data_dir: Path) -> None:
     """Request a full integrity check of the store at the next start. Thread-safe."""
     for _ in range(2):
         with suppress(OSError):
-            (data_dir / "store" / SUSPECT).touch(0o600)
+            (data_dir / "store" / SUSPECT_MARKER).touch(0o600)
             return
-        SpaceReserve(str(data_dir / "store" / DATA_FILE), HELD_BYTES, 0).release()
+        SpaceReserve(str(data_dir / "store" / DATA_FILE), PREALLOCATED_BYTES, 0).release()
 
 
 def open_directory(
@@ -68,15 +68,15 @@ def open_directory(
     reactor: Any,
     on_damage: Callable[[str], object] = lambda reason: None,
     *,
-    is_missed: bool = False,
+    has_only_replicas: bool = False,
 ) -> LocalDisk:
     """Open the node's storage. Raise `DynamoError` or `OSError` if the node must not start.
 
     If corruption is found later, `on_damage(reason)` is called from any thread, and the next start
-    repairs the store. `is_missed` means that the directory is known to have held the only replicas
+    repairs the store. `has_only_replicas` means that the directory is known to have held the only replicas
     of some files.
     """
-    opener = _Opening(config, Random(os.urandom(32)), is_missed)
+    opener = _DirectoryOpener(config, Random(os.urandom(32)), has_only_replicas)
     opener.prepare()
 
     def handle_damage(reason: str) -> None:
@@ -92,32 +92,32 @@ def open_directory(
     return disk
 
 
-def check_directory(config: Settings, *, is_missed: bool = False) -> None:
+def check_directory(config: Settings, *, has_only_replicas: bool = False) -> None:
     """Raise as `open_directory` would for a missing or foreign part, but change nothing."""
-    opener = _Opening(config, Random(0), is_missed)
+    opener = _DirectoryOpener(config, Random(0), has_only_replicas)
     if opener.find_store():
         opener.check_store()
 
 
 @attrs.define
-class _Opening:
+class _DirectoryOpener:
     """The checks and repairs of a data directory during one startup."""
 
     config: Settings
     rng: Random
-    is_missed: bool
+    has_only_replicas: bool
     label: ChunkLabel | None = None
-    found: Inspection = attrs.field(factory=Inspection)
+    inspection: Inspection = attrs.field(factory=Inspection)
 
     is_same_state: bool = False
     """True if the store last used these chunks, and has not been rolled back since."""
 
     @property
-    def store(self) -> Path:
+    def store_dir(self) -> Path:
         return self.config.node.data_dir / "store"
 
     @property
-    def chunks(self) -> Path:
+    def chunks_dir(self) -> Path:
         return self.config.node.data_dir / "chunks"
 
     def prepare(self, damage: str = "") -> None:
@@ -127,30 +127,34 @@ class _Opening:
         if not self.find_store():
             if self.label is None:
                 return
-            self.store.mkdir(exist_ok=True)
-        with closing(DirectoryLock(str(self.store))):
-            suspect_marker = self.store / SUSPECT
+            self.store_dir.mkdir(exist_ok=True)
+        with closing(DirectoryLock(str(self.store_dir))):
+            suspect_marker = self.store_dir / SUSPECT_MARKER
             self.check_store(damage, is_suspect=exists(suspect_marker))
-            if not self.found.is_foreign:
+            if not self.inspection.is_foreign:
                 self._repair()
-            if exists(suspect_marker) and not self.found.damage:
+            if exists(suspect_marker) and not self.inspection.damage:
                 log.info("This node has read its whole store, and found no damage.")
             suspect_marker.unlink(missing_ok=True)
 
     def find_store(self) -> bool:
         """Return whether a store exists. Raise `DynamoError` if one is missing."""
         self.label = read_label(self.config.node.data_dir)
-        if not (has_store := any(lexists(self.store / name) for name in (DATA_FILE, LOCK_FILE))):
+        if not (
+            has_store := any(lexists(self.store_dir / name) for name in (DATA_FILE, LOCK_FILE))
+        ):
             self._check_store_is_new()
         return has_store
 
     def check_store(self, damage: str = "", *, is_suspect: bool = False) -> None:
-        self.found = inspect(path := str(self.store / DATA_FILE), is_suspect=is_suspect)
-        if self.found.damage:  # The page cache may hold a misread.
+        self.inspection = inspect_data_file(
+            path := str(self.store_dir / DATA_FILE), is_suspect=is_suspect
+        )
+        if self.inspection.damage:  # The page cache may hold a misread.
             drop_cache(path)
-            self.found = inspect(path, is_suspect=is_suspect)
-        self.found.damage = self.found.damage or damage
-        if not self.found.is_foreign:
+            self.inspection = inspect_data_file(path, is_suspect=is_suspect)
+        self.inspection.damage = self.inspection.damage or damage
+        if not self.inspection.is_foreign:
             self._check_parts()
 
     def begin_run(self, disk: LocalDisk) -> None:
@@ -159,46 +163,46 @@ class _Opening:
         label = self.label
         engine = disk.engine
         chunks = disk.chunks
-        store_id = self.found.fact(STORE).decode() or (
-            label.store if label else self._random_text()
+        store_id = self.inspection.read_fact(STORE_ID_KEY).decode() or (
+            label.store if label else self._random_id()
         )
-        run_id = self._random_text()
+        run_id = self._random_id()
 
         @frees_space
         def job(txn: Transaction) -> None:
-            write_fact(txn, STORE, store_id.encode())
-            write_fact(txn, RUN, run_id.encode())
+            write_fact(txn, STORE_ID_KEY, store_id.encode())
+            write_fact(txn, RUN_ID_KEY, run_id.encode())
 
         def current_label() -> tuple[ChunkLabel, bytes]:
             members = None
             with suppress(DynamoError):  # The store may be closed already.
-                members = read_fact(engine.view(), REMEMBERED_KEY)
-            is_verified = is_run_stored and not chunks.is_doubted
+                members = read_fact(engine.view(), MEMBERS_KEY)
+            is_verified = is_run_stored and not chunks.needs_audit
             return ChunkLabel(
                 name, store_id, run_id if is_verified else "", engine.last_commit
             ), members or b""
 
         is_run_stored = engine.commit([job]) == [None]
-        recheck_job = frees_space(partial(recheck_lost_records, self.store))
+        recheck_job = frees_space(partial(recheck_lost_records, self.store_dir))
         is_unchanged = engine.commit([recheck_job]) == [0]
         is_complete = (
-            is_unchanged and self.is_same_state and all(map(chunks.has, self.found.chunks))
+            is_unchanged and self.is_same_state and all(map(chunks.has, self.inspection.chunks))
         )
-        if not is_complete and (self.found.chunks or self._has_chunks()):
-            chunks.doubt()
-        disk.keep_label(current_label)
+        if not is_complete and (self.inspection.chunks or self._has_chunks()):
+            chunks.request_audit()
+        disk.maintain_label(current_label)
         with suppress(OSError):
-            (self.config.node.data_dir / CONSENT).unlink()
+            (self.config.node.data_dir / ACCEPT_LOSS_MARKER).unlink()
 
     def _check_store_is_new(self) -> None:
         if self._has_had_store():
-            self._refuse(
-                f"{self.store} has no store, but {self.chunks} belongs to one. If the store is on "
-                "a separate disk, mount it. If it was moved, move it back.",
+            self._refuse_start(
+                f"{self.store_dir} has no store, but {self.chunks_dir} belongs to one. If the "
+                "store is on a separate disk, mount it. If it was moved, move it back.",
                 "the store is lost",
             )
-        elif self.is_missed:
-            self._refuse(
+        elif self.has_only_replicas:
+            self._refuse_start(
                 f"{self.config.node.data_dir} has no store, but this node stores some of its "
                 "files there, and no other node has replicas. If that directory is on "
                 "a separate disk, mount it. If it was moved, move it back. If it is being copied, "
@@ -208,23 +212,23 @@ class _Opening:
 
     def _check_parts(self) -> None:
         """Raise `DynamoError` unless this node may use the store and the chunks together."""
-        inspection = self.found
+        inspection = self.inspection
         label = self.label
         facts = [(row, inspection.meta[row]) for row in (ACTOR, IDENTITY) if row in inspection.meta]
-        if format_in(inspection.meta) or not inspection.damage:
-            check_format(format_in(inspection.meta), facts)
-        owner = node_of(inspection.fact(ACTOR).decode())
-        store_id = inspection.fact(STORE).decode()
+        if highest_format(inspection.meta) or not inspection.damage:
+            check_format(highest_format(inspection.meta), facts)
+        owner = node_of(inspection.read_fact(ACTOR).decode())
+        store_id = inspection.read_fact(STORE_ID_KEY).decode()
         if label is not None and (
             store_id not in ("", label.store) or (not store_id and owner not in ("", label.node))
         ):
             chunks_owner = (
                 "another store of that node" if owner == label.node else f"node {label.node}"
             )
-            self._refuse(
-                f"{self.store} has a store of node {owner or 'without a name'}, but {self.chunks} "
-                f"belongs to {chunks_owner}. Mount the right disks, or restore the right "
-                "directories.",
+            self._refuse_start(
+                f"{self.store_dir} has a store of node {owner or 'without a name'}, but "
+                f"{self.chunks_dir} belongs to {chunks_owner}. Mount the right disks, or "
+                "restore the right directories.",
                 "the right directory is lost",
             )
         if (
@@ -233,27 +237,28 @@ class _Opening:
             and (inspection.damage or label.commit > inspection.commit)
         ):
             owner = label.node
-        check_owner(self.config, owner, inspection.fact(CLUSTER).decode())
+        check_owner(self.config, owner, inspection.read_fact(CLUSTER).decode())
         if (
             inspection.damage
-            and self.is_missed
+            and self.has_only_replicas
             and (inspection.missing_bytes or not inspection.commit)
         ):
-            self._refuse(
-                f"{self.store / DATA_FILE} is incomplete ({inspection.damage}), and no other node "
-                "has replicas of some of its files. If it is being copied, let the copy finish.",
+            self._refuse_start(
+                f"{self.store_dir / DATA_FILE} is incomplete ({inspection.damage}), and no "
+                "other node has replicas of some of its files. If it is being copied, let "
+                "the copy finish.",
                 "the rest of it is lost",
             )
         if not (inspection.damage or inspection.meta) and self._has_chunks():
             self._check_store_is_new()
         # An empty directory may be the mount point of an unmounted disk.
-        is_unmounted = lexists(self.chunks) and not has_entries(self.chunks)
+        is_unmounted = lexists(self.chunks_dir) and not has_entries(self.chunks_dir)
         are_chunks_missing = inspection.chunks and label is None and not self._has_chunks()
         if (is_unmounted and store_id) or (
-            are_chunks_missing and (exists(self.chunks) or self._is_alone())
+            are_chunks_missing and (exists(self.chunks_dir) or self._is_alone())
         ):
-            self._refuse(
-                f"{self.chunks} is empty or missing, but the store keeps the contents of large "
+            self._refuse_start(
+                f"{self.chunks_dir} is empty or missing, but the store keeps the contents of large "
                 "files there. If the chunks are on a separate disk, mount it. If they were "
                 "moved, move them back.",
                 "the chunks are lost",
@@ -262,12 +267,12 @@ class _Opening:
             log.warn(
                 "The chunks in {folder} are missing. This node fetches them from other members, "
                 "if there are any.",
-                folder=self.chunks,
+                folder=self.chunks_dir,
             )
 
-    def _refuse(self, reason: str, loss: str) -> None:
+    def _refuse_start(self, reason: str, loss: str) -> None:
         """Raise `DynamoError`, unless the operator has accepted the loss."""
-        consent_marker = self.config.node.data_dir / CONSENT
+        consent_marker = self.config.node.data_dir / ACCEPT_LOSS_MARKER
         if not exists(consent_marker):
             raise DynamoError(
                 f"{reason} Nothing was changed. Only if {loss} permanently, run "
@@ -276,9 +281,9 @@ class _Opening:
             )
 
     def _repair(self) -> None:
-        inspection = self.found
+        inspection = self.inspection
         label = self.label
-        data_file = self.store / DATA_FILE
+        data_file = self.store_dir / DATA_FILE
         if not inspection.damage:
             if inspection.missing_bytes:
                 log.warn("{file} was too short, but only lacked unused pages.", file=data_file)
@@ -291,7 +296,7 @@ class _Opening:
                     file=data_file,
                 )
             elif label is not None:
-                self.is_same_state = label.run == inspection.fact(RUN).decode() != ""
+                self.is_same_state = label.run == inspection.read_fact(RUN_ID_KEY).decode() != ""
             return
         if not (exists(data_file) and data_file.stat().st_size) and not self._has_had_store():
             log.warn("{file} is empty. This node starts with a new store.", file=data_file)
@@ -307,11 +312,11 @@ class _Opening:
             is_alone=self._is_alone(),
             copies=self.config.replication.n,
             actor_epoch=random_epoch(self.rng),
-            facts={REMEMBERED_KEY: read_members(self.config.node.data_dir)}
-            if self._members()
+            facts={MEMBERS_KEY: read_members(self.config.node.data_dir)}
+            if self._read_member_names()
             else {},
         )
-        report, is_loss = replace_store(self.store, inputs)
+        report, is_loss = replace_store(self.store_dir, inputs)
         (log.error if is_loss else log.warn)("{told}", told=report)
 
     def _is_alone(self) -> bool:
@@ -321,28 +326,28 @@ class _Opening:
         """
         config = self.config
         local_hosts = [self.config.node.host]
-        if layout := self.found.fact(LAYOUT_ROW):
+        if layout := self.inspection.read_fact(LAYOUT_ROW):
             return hosts_of(LAYOUT.decode(layout).names()) == local_hosts
-        if members := self._members():
+        if members := self._read_member_names():
             return hosts_of(members) == local_hosts
         seeds = set(config.cluster.seeds) - {config.listen.cluster, config.advertise.cluster}
         return not seeds
 
-    def _members(self) -> set[str]:
+    def _read_member_names(self) -> set[str]:
         """Return the names of the other members in the persisted member list."""
         try:
-            members = REMEMBERED.decode(read_members(self.config.node.data_dir))
+            members = MEMBER_LIST.decode(read_members(self.config.node.data_dir))
         except Corrupt:
             return set()
         return {member.name for member in members if not member.has_left} - {self.config.node.name}
 
     def _has_had_store(self) -> bool:
         """Return True if there is a label or a chunk. Raise `OSError` for an unreadable label."""
-        return has_entries(self.config.node.data_dir / LABEL) or self._has_chunks()
+        return has_entries(self.config.node.data_dir / LABEL_FOLDER) or self._has_chunks()
 
     def _has_chunks(self) -> bool:
         folders = [UNCLAIMED, QUARANTINE, *(f"{number:02x}" for number in range(256))]
-        return any(has_entries(self.chunks / name, if_unknown=True) for name in folders)
+        return any(has_entries(self.chunks_dir / name, if_unknown=True) for name in folders)
 
-    def _random_text(self) -> str:
+    def _random_id(self) -> str:
         return self.rng.randbytes(8).hex()

@@ -22,7 +22,7 @@ PATHS_MIN = 3
 """The smallest group that uses `syncfs`, which may have to wait for unrelated data."""
 
 DIRTY_BYTES_MAX = 32 << 20
-DIRTY_BYTES_EACH = 2 << 20
+DIRTY_BYTES_PER_PATH = 2 << 20
 """Limits on the unwritten page cache, in total and per path. `syncfs` also writes back the data of
 other programs, which must cost no more than the individual syncs that it saves. Staged chunks
 hardly count, because large files bypass the page cache."""
@@ -36,8 +36,8 @@ class BulkSync:
     def __init__(self, directory: str) -> None:
         self.has_syncfs = has_reliable_syncfs(directory)
         # `syncfs` reports the write errors that occurred since its descriptor was opened.
-        self._handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        self.close = weakref.finalize(self, os.close, self._handle)
+        self._fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        self.close = weakref.finalize(self, os.close, self._fd)
 
     def sync(self, paths: Collection[str], sync_times: SyncTimes | None = None) -> None:
         """Make those of the paths durable that still exist. Raises `OSError`.
@@ -45,9 +45,9 @@ class BulkSync:
         `sync_times` records the latency of each system call.
         """
         measure = call if sync_times is None else sync_times.measure
-        dirty_bytes_max = min(DIRTY_BYTES_MAX, DIRTY_BYTES_EACH * len(paths))
+        dirty_bytes_max = min(DIRTY_BYTES_MAX, DIRTY_BYTES_PER_PATH * len(paths))
         if self.has_syncfs and len(paths) >= PATHS_MIN and dirty_bytes() <= dirty_bytes_max:
-            measure(partial(syncfs, self._handle))
+            measure(partial(syncfs, self._fd))
             return
         for path in paths:
             with suppress(FileNotFoundError):

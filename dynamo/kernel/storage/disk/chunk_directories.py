@@ -19,7 +19,7 @@ from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.files import disk_space
 from dynamo.kernel.storage.disk.quarantine import QUARANTINE
 
-NAMES = tuple(f"{number:02x}" for number in range(256))
+DIRECTORY_NAMES = tuple(f"{number:02x}" for number in range(256))
 USAGE_ATTRIBUTE = "user.usage"
 COMPLETE_ATTRIBUTE = "user.complete"
 
@@ -37,7 +37,7 @@ class ChunkDirectory:
         self.lock = threading.RLock()
         """Held while a file is added or removed."""
         self.bytes_used: int | None = None
-        self._changed: dict[bytes, int] | None = None
+        self._changed_sizes: dict[bytes, int] | None = None
         """During a count: the new sizes of the files that changed since it began."""
 
     def path_of(self, digest: bytes) -> str:
@@ -49,7 +49,7 @@ class ChunkDirectory:
         with self.lock:
             replaced_bytes = file_size(path) or 0
             os.rename(source, path)
-            self._resize(digest, replaced_bytes, size)
+            self._update_usage(digest, replaced_bytes, size)
 
     def remove(self, digest: bytes, destination: str | None = None) -> None:
         """Delete a file if it exists, or move it to another directory. Raises `OSError`."""
@@ -62,9 +62,9 @@ class ChunkDirectory:
             else:
                 os.makedirs(destination, exist_ok=True)
                 os.rename(path, os.path.join(destination, digest.hex()))
-            self._resize(digest, size, 0)
+            self._update_usage(digest, size, 0)
 
-    def digests(self) -> list[bytes]:
+    def list_digests(self) -> list[bytes]:
         """List the chunks in sorted order. Raises `StorageFault`."""
         try:
             return sorted(filter(None, map(parse_digest, os.listdir(self.path))))
@@ -73,23 +73,23 @@ class ChunkDirectory:
         except OSError as error:
             raise StorageFault(f"The chunks cannot be listed: {error.strerror}") from error
 
-    def count(self) -> None:
+    def recount_bytes(self) -> None:
         """Recompute `bytes_used` without blocking writers."""
         changed_sizes: dict[bytes, int] = {}
-        self._changed = changed_sizes
+        self._changed_sizes = changed_sizes
         try:
-            sizes = {digest: file_size(self.path_of(digest)) or 0 for digest in self.digests()}
+            sizes = {digest: file_size(self.path_of(digest)) or 0 for digest in self.list_digests()}
             with self.lock:
                 self.bytes_used = sum((sizes | changed_sizes).values())
         finally:
             with self.lock:
-                self._changed = None
+                self._changed_sizes = None
 
-    def _resize(self, digest: bytes, old_size: int, new_size: int) -> None:
+    def _update_usage(self, digest: bytes, old_size: int, new_size: int) -> None:
         if self.bytes_used is not None:
             self.bytes_used = max(self.bytes_used + new_size - old_size, 0)
-        if self._changed is not None:
-            self._changed[digest] = new_size
+        if self._changed_sizes is not None:
+            self._changed_sizes[digest] = new_size
 
 
 class ChunkDirectories:
@@ -97,37 +97,39 @@ class ChunkDirectories:
 
     def __init__(self, root: str) -> None:
         self._root = root
-        self.all = [ChunkDirectory(os.path.join(root, name)) for name in NAMES]
+        self.by_first_byte = [ChunkDirectory(os.path.join(root, name)) for name in DIRECTORY_NAMES]
         self.quarantine = ChunkDirectory(os.path.join(root, QUARANTINE))
         self.next_count: int | None = None
         """The directory that was counted longest ago, or None if any count is unknown."""
-        self._saved = b""
+        self._saved_usage = b""
         with suppress(OSError, struct.error):
             if sys.platform == "linux":
-                self._saved = os.getxattr(root, USAGE_ATTRIBUTE)
-            self.next_count, *sizes = _USAGE.unpack(self._saved)
-            for directory, size in zip(self.all, sizes, strict=True):
+                self._saved_usage = os.getxattr(root, USAGE_ATTRIBUTE)
+            self.next_count, *sizes = _USAGE.unpack(self._saved_usage)
+            for directory, size in zip(self.by_first_byte, sizes, strict=True):
                 directory.bytes_used = size
 
-    def of(self, digest: bytes) -> ChunkDirectory:
-        return self.all[digest[0]]
+    def directory_of(self, digest: bytes) -> ChunkDirectory:
+        return self.by_first_byte[digest[0]]
 
     def bytes_used(self) -> int:
-        return sum(directory.bytes_used or 0 for directory in self.all)
+        return sum(directory.bytes_used or 0 for directory in self.by_first_byte)
 
-    def count(self, first_byte: int) -> None:
-        self.all[first_byte].count()
-        if all(directory.bytes_used is not None for directory in self.all):
-            self.next_count = (first_byte + 1) % len(self.all)
+    def recount_bytes(self, first_byte: int) -> None:
+        self.by_first_byte[first_byte].recount_bytes()
+        if all(directory.bytes_used is not None for directory in self.by_first_byte):
+            self.next_count = (first_byte + 1) % len(self.by_first_byte)
 
     def save_usage(self) -> None:
         """Save the byte counts without a sync, if the file system has extended attributes."""
         if self.next_count is not None and sys.platform == "linux":
-            usage = _USAGE.pack(self.next_count, *(directory.bytes_used for directory in self.all))
-            if usage != self._saved:
+            usage = _USAGE.pack(
+                self.next_count, *(directory.bytes_used for directory in self.by_first_byte)
+            )
+            if usage != self._saved_usage:
                 with suppress(OSError):
                     os.setxattr(self._root, USAGE_ATTRIBUTE, usage)
-                    self._saved = usage
+                    self._saved_usage = usage
 
     def mark_complete(self) -> None:
         """Record at shutdown that no referenced chunk is known to be missing."""
@@ -146,7 +148,7 @@ class ChunkDirectories:
 
     def _fingerprint(self) -> bytes:
         """Identify the directories' state, and the boot, because a reboot may run fsck."""
-        stats = [os.stat(directory.path) for directory in self.all]
+        stats = [os.stat(directory.path) for directory in self.by_first_byte]
         state = disk_space(self._root).id, [(stat.st_ino, stat.st_ctime_ns) for stat in stats]
         return blake2b(repr(state).encode()).digest()
 

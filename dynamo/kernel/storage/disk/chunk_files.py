@@ -36,69 +36,71 @@ else:
 BLOCK_BYTES = 64 * 1024
 """The unit of checksumming. It gives 16 checksums per chunk, the most that fit in an ext4 inode."""
 
-ATTRIBUTE = "user.crc32c"
+CHECKSUMS_ATTRIBUTE = "user.crc32c"
 
-LEVEL = 1
+ZSTD_LEVEL = 1
 """The zstd level. Higher levels are much slower, and gain little on small frames."""
 
 SAVING_MIN = 1 / 8
 """The minimum fraction that compression must save for a chunk to be stored compressed."""
 
-_SKIPPABLE = b"\x50\x2a\x4d\x18"
-_HEAD = struct.Struct("<4sI32s")
+_SKIPPABLE_MAGIC = b"\x50\x2a\x4d\x18"
+_HEADER = struct.Struct("<4sI32s")
 """The skippable frame's magic number and length, and the chunk's digest."""
 
 _ENTRY = struct.Struct("<II")
 """The end of a block's frame in the file, and the checksum of the block."""
 
-_HEAD_BYTES_MAX = 4096
+_HEADER_BYTES_MAX = 4096
 _WINDOW_LOG_MAX = 20
 """Limits the memory that a corrupt frame can request."""
 
 
 def compress(digest: bytes, data: bytes) -> bytes | None:
     """Return the compressed file of a chunk, or None if that would save too little."""
-    compressor = zstd.ZstdCompressor(LEVEL)
-    frames = [compressor.compress(block, compressor.FLUSH_FRAME) for block in _blocks(data)]
-    header_bytes = _HEAD.size + _ENTRY.size * len(frames)
+    compressor = zstd.ZstdCompressor(ZSTD_LEVEL)
+    frames = [compressor.compress(block, compressor.FLUSH_FRAME) for block in _split_blocks(data)]
+    header_bytes = _HEADER.size + _ENTRY.size * len(frames)
     frame_ends = [*accumulate(map(len, frames), initial=header_bytes)]
     if frame_ends[-1] > len(data) * (1 - SAVING_MIN):
         return None
-    entries = map(_ENTRY.pack, frame_ends[1:], _checksums(digest, data))
-    return b"".join([_HEAD.pack(_SKIPPABLE, header_bytes - 8, digest), *entries, *frames])
+    entries = map(_ENTRY.pack, frame_ends[1:], _compute_checksums(digest, data))
+    return b"".join([_HEADER.pack(_SKIPPABLE_MAGIC, header_bytes - 8, digest), *entries, *frames])
 
 
-def content_of(digest: bytes, file_content: bytes) -> bytes:
+def decode_content(digest: bytes, file_content: bytes) -> bytes:
     """Decompress a chunk file's content if necessary. The caller verifies the digest."""
-    bounds, _ = _table(digest, file_content)
-    return _unpack(file_content, bounds) if bounds else file_content
+    bounds, _ = _parse_header(digest, file_content)
+    return _decompress_frames(file_content, bounds) if bounds else file_content
 
 
 def content_bytes(fd: int, digest: bytes) -> int:
     """Return the length of the chunk in an open file, before compression. Raises `OSError`."""
-    bounds, _ = _table(digest, os.pread(fd, _HEAD_BYTES_MAX, 0))
+    bounds, _ = _parse_header(digest, os.pread(fd, _HEADER_BYTES_MAX, 0))
     if not bounds:
         return os.fstat(fd).st_size
     last_frame = os.pread(fd, bounds[-1] - bounds[-2], bounds[-2])
-    return (len(bounds) - 2) * BLOCK_BYTES + len(_unpack(last_frame, [0, len(last_frame)]))
+    return (len(bounds) - 2) * BLOCK_BYTES + len(
+        _decompress_frames(last_frame, [0, len(last_frame)])
+    )
 
 
 def store_block_checksums(file: int | str, digest: bytes, data: bytes) -> None:
     """Store the block checksums of verified data in an extended attribute, if supported."""
     if len(data) > BLOCK_BYTES and sys.platform == "linux":
-        checksums = _checksums(digest, data)
+        checksums = _compute_checksums(digest, data)
         with suppress(OSError):
-            os.setxattr(file, ATTRIBUTE, struct.pack(f"<{len(checksums)}I", *checksums))
+            os.setxattr(file, CHECKSUMS_ATTRIBUTE, struct.pack(f"<{len(checksums)}I", *checksums))
 
 
-def lacks_checksums(fd: int, *, are_doubted: bool) -> bool:
+def needs_checksums(fd: int, *, is_suspect: bool) -> bool:
     """Return True if block checksums are supported, and are missing or suspect for this file."""
     try:
         if sys.platform == "linux":
-            os.getxattr(fd, ATTRIBUTE)
+            os.getxattr(fd, CHECKSUMS_ATTRIBUTE)
     except OSError as error:
         return error.errno == errno.ENODATA
-    return are_doubted
+    return is_suspect
 
 
 def read_range(
@@ -117,14 +119,16 @@ def read_range(
     bounds = list[int]()
     checksums = _stored_block_checksums(fd)
     if not checksums:
-        bounds, checksums = _table(digest, bytes(pread(fd, _HEAD_BYTES_MAX, 0)))
+        bounds, checksums = _parse_header(digest, bytes(pread(fd, _HEADER_BYTES_MAX, 0)))
     if not first_block < end_block <= len(checksums):
         return None
     data: bytes | memoryview
     if bounds:
         offset = bounds[first_block]
         frames = pread(fd, bounds[end_block] - offset, offset)
-        data = _unpack(frames, [bound - offset for bound in bounds[first_block : end_block + 1]])
+        data = _decompress_frames(
+            frames, [bound - offset for bound in bounds[first_block : end_block + 1]]
+        )
     else:
         data = pread(fd, (end_block - first_block) * BLOCK_BYTES, first_block * BLOCK_BYTES)
     if not _is_intact(digest, data, checksums[first_block:end_block]):
@@ -132,15 +136,15 @@ def read_range(
     return bytes(data[start - first_block * BLOCK_BYTES : stop - first_block * BLOCK_BYTES])
 
 
-def _blocks(data: bytes) -> list[memoryview]:
+def _split_blocks(data: bytes) -> list[memoryview]:
     view = memoryview(data)
     return [view[offset : offset + BLOCK_BYTES] for offset in range(0, len(data), BLOCK_BYTES)]
 
 
-def _checksums(digest: bytes, data: bytes) -> list[int]:
+def _compute_checksums(digest: bytes, data: bytes) -> list[int]:
     # Seeding with the digest detects a file that is stored under another chunk's name.
     seed = int.from_bytes(digest[:4])
-    return [crc32c(block, seed) for block in _blocks(data)]
+    return [crc32c(block, seed) for block in _split_blocks(data)]
 
 
 def _is_intact(digest: bytes, data: bytes | memoryview, checksums: list[int]) -> bool:
@@ -160,25 +164,25 @@ def _is_intact(digest: bytes, data: bytes | memoryview, checksums: list[int]) ->
 def _stored_block_checksums(fd: int) -> list[int]:
     with suppress(OSError):
         if sys.platform == "linux":
-            attribute = os.getxattr(fd, ATTRIBUTE)
+            attribute = os.getxattr(fd, CHECKSUMS_ATTRIBUTE)
             return [*struct.unpack_from(f"<{len(attribute) // 4}I", attribute)]
     return []
 
 
-def _table(digest: bytes, file_content: bytes) -> tuple[list[int], list[int]]:
+def _parse_header(digest: bytes, file_content: bytes) -> tuple[list[int], list[int]]:
     """Parse a compressed file's header into frame offsets and block checksums.
 
     Both lists are empty for a plain or corrupt file.
     """
-    if len(file_content) < _HEAD.size:
+    if len(file_content) < _HEADER.size:
         return [], []
-    magic, frame_bytes, header_digest = _HEAD.unpack_from(file_content)
+    magic, frame_bytes, header_digest = _HEADER.unpack_from(file_content)
     table = (
-        file_content[_HEAD.size : 8 + frame_bytes]
-        if (magic, header_digest) == (_SKIPPABLE, digest)
+        file_content[_HEADER.size : 8 + frame_bytes]
+        if (magic, header_digest) == (_SKIPPABLE_MAGIC, digest)
         else b""
     )
-    if not 0 < len(table) < _HEAD_BYTES_MAX or len(table) % _ENTRY.size:
+    if not 0 < len(table) < _HEADER_BYTES_MAX or len(table) % _ENTRY.size:
         return [], []
     frame_ends, checksums = zip(*_ENTRY.iter_unpack(table), strict=True)
     bounds = [8 + frame_bytes, *frame_ends]
@@ -187,7 +191,7 @@ def _table(digest: bytes, file_content: bytes) -> tuple[list[int], list[int]]:
     return bounds, [*checksums]
 
 
-def _unpack(file_content: bytes | memoryview, bounds: list[int]) -> bytes:
+def _decompress_frames(file_content: bytes | memoryview, bounds: list[int]) -> bytes:
     """Return the blocks in the frames between these bounds, or b"" if one is damaged.
 
     Raises `OSError` without zstd, so that an intact chunk is not discarded as corrupt.

@@ -30,27 +30,27 @@ from dynamo.errors import Corrupt, MissingChunks, StorageFault, StorageFull
 from dynamo.kernel.storage.disk import chunk_files
 from dynamo.kernel.storage.disk.bulk_sync import BulkSync
 from dynamo.kernel.storage.disk.chunk_directories import (
-    NAMES,
+    DIRECTORY_NAMES,
     ChunkDirectories,
     file_size,
     parse_digest,
 )
 from dynamo.kernel.storage.disk.files import (
-    BAD_SECTOR,
+    BAD_SECTOR_ERRNOS,
     bytes_free,
     drop_cache,
-    is_full,
+    is_disk_full,
     read_device,
-    remedy,
+    suggest_remedy,
     write_file,
 )
-from dynamo.kernel.storage.disk.path_checks import Folders
+from dynamo.kernel.storage.disk.path_checks import ManagedFolders
 from dynamo.kernel.storage.disk.quarantine import QUARANTINE, UNCLAIMED
 from dynamo.kernel.storage.disk.staging import StagedChunk, StagingArea
 from dynamo.kernel.storage.disk.sync_latency import SyncTimes
 from dynamo.kernel.storage.disk.warm_chunks import RANGE_BYTES_MAX, WarmChunks, read_ahead
 from dynamo.runtime.paths import has_entries
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.worker_threads import Executor
 
 DIGEST_BYTES = 32
 
@@ -65,7 +65,7 @@ def digest_of(data: bytes) -> bytes:
     return blake3(data).digest()
 
 
-def verify(digest: bytes, data: bytes) -> bytes:
+def verify_digest(digest: bytes, data: bytes) -> bytes:
     """Return `data` if it matches `digest`, and raise `Corrupt` otherwise."""
     if digest_of(data) != digest:
         raise Corrupt(f"Chunk {digest.hex()} is corrupt: its content does not match its digest.")
@@ -82,7 +82,7 @@ class ChunkSize(NamedTuple):
 class Chunks(Protocol):
     """A chunk store. The commit thread may call `has`, `delete` and `set_aside`."""
 
-    is_doubted: bool
+    needs_audit: bool
     """True until the sweep has audited chunks that another store may have used last."""
 
     is_complete: Callable[[], bool]
@@ -137,7 +137,7 @@ class Chunks(Protocol):
         `StorageFault` if the error may be transient.
         """
 
-    def names(self, first_byte: int) -> Deferred[list[bytes]]:
+    def list_digests(self, first_byte: int) -> Deferred[list[bytes]]:
         """Return the digests that begin with `first_byte`, or those `IN_QUARANTINE`, in order."""
 
     def has(self, digest: bytes) -> bool:
@@ -164,25 +164,25 @@ class _LocalFiles:
     """The system calls with which `StagingArea` syncs and renames chunk files."""
 
     directories: ChunkDirectories
-    folders: Folders
-    bulk: BulkSync
-    syncs: SyncTimes
+    folders: ManagedFolders
+    bulk_sync: BulkSync
+    sync_times: SyncTimes
 
     def sync_data(self, chunks: Sequence[StagedChunk]) -> None:
         with _translating_write_errors():
-            self.bulk.sync([chunk.path for chunk in chunks if not chunk.is_synced])
+            self.bulk_sync.sync([chunk.path for chunk in chunks if not chunk.is_synced])
 
     def rename(self, chunk: StagedChunk) -> None:
         add_file = partial(
-            self.directories.of(chunk.digest).add, chunk.digest, chunk.path, chunk.size
+            self.directories.directory_of(chunk.digest).add, chunk.digest, chunk.path, chunk.size
         )
         with _translating_write_errors():
             self.folders.call_restoring(add_file)
 
     def sync_names(self, digests: Sequence[bytes]) -> None:
-        paths = {self.directories.of(digest).path for digest in digests}
+        paths = {self.directories.directory_of(digest).path for digest in digests}
         with _translating_write_errors():
-            self.bulk.sync(paths, self.syncs)
+            self.bulk_sync.sync(paths, self.sync_times)
             self.folders.wait_until_durable()
             self.folders.check()
 
@@ -201,55 +201,55 @@ class FileChunks:
     def __init__(
         self,
         directory: str | os.PathLike[str],
-        run: Run,
+        run: Executor,
         *,
         reserve_bytes: int = 0,
         warm: WarmChunks | None = None,
     ) -> None:
         self._directory = os.path.abspath(os.fspath(directory))
         self._run = run
-        self._warm = warm
+        self._warm_chunks = warm
         self._reserve_bytes = reserve_bytes
-        self._temp = os.path.join(self._directory, "tmp")
+        self._temp_dir = os.path.join(self._directory, "tmp")
         self._directories = ChunkDirectories(self._directory)
         self._quarantine = self._directories.quarantine
-        self._unclaimed = os.path.join(self._directory, UNCLAIMED)
-        self.syncs = SyncTimes()
-        self.is_doubted = False
+        self._unclaimed_dir = os.path.join(self._directory, UNCLAIMED)
+        self.sync_times = SyncTimes()
+        self.needs_audit = False
         self.is_complete: Callable[[], bool] = lambda: False
         self.was_complete = self._directories.take_complete_marker()
         self.before_compressing: Callable[[], Deferred[None]] | None = None
-        self._compresses = False
-        self._numbers = count()
-        self._writing = [threading.Lock() for _ in NAMES]
+        self._is_compressing = False
+        self._temp_numbers = count()
+        self._write_locks = [threading.Lock() for _ in DIRECTORY_NAMES]
         """Serializes writers of the same chunk, so that an intact file is never replaced."""
         try:
-            self.folders = Folders(self._directory, ("tmp", QUARANTINE, *NAMES))
-            self._bulk = BulkSync(self._directory)
+            self.folders = ManagedFolders(self._directory, ("tmp", QUARANTINE, *DIRECTORY_NAMES))
+            self._bulk_sync = BulkSync(self._directory)
         except OSError as error:
             raise StorageFault(
                 f"{error.filename or self._directory} cannot be used ({error.strerror}). "
-                f"{remedy(error.errno).capitalize()}."
+                f"{suggest_remedy(error.errno).capitalize()}."
             ) from error
         with suppress(OSError):
-            for temp_name in os.listdir(self._temp):
-                os.unlink(os.path.join(self._temp, temp_name))
-        self._files = _LocalFiles(self._directories, self.folders, self._bulk, self.syncs)
+            for temp_name in os.listdir(self._temp_dir):
+                os.unlink(os.path.join(self._temp_dir, temp_name))
+        self._files = _LocalFiles(self._directories, self.folders, self._bulk_sync, self.sync_times)
         self._staging = StagingArea(self._files)
         # The previous process may have died between a rename and its sync.
         with suppress(OSError):
-            paths = (directory.path for directory in self._directories.all)
-            self._bulk.sync([path for path in paths if has_entries(path, if_unknown=False)])
+            paths = (directory.path for directory in self._directories.by_first_byte)
+            self._bulk_sync.sync([path for path in paths if has_entries(path, if_unknown=False)])
 
-    def doubt(self) -> None:
+    def request_audit(self) -> None:
         """Request an audit at startup, and restore the chunks in `unclaimed/` for it."""
-        self.is_doubted = True
+        self.needs_audit = True
         self.was_complete = False
         self._directories.next_count = None
         with suppress(OSError):
-            for name in os.listdir(self._unclaimed):
+            for name in os.listdir(self._unclaimed_dir):
                 if (digest := parse_digest(name)) is not None and not self.has(digest):
-                    os.rename(os.path.join(self._unclaimed, name), self._path(digest))
+                    os.rename(os.path.join(self._unclaimed_dir, name), self._path(digest))
 
     def write(
         self,
@@ -261,7 +261,7 @@ class FileChunks:
         defers_sync: bool = False,
     ) -> Deferred[None]:
         async def store() -> None:
-            if not self._compresses:
+            if not self._is_compressing:
                 await self._begin_compressing(digest, data)
             stage = partial(self._write, digest, data, is_verified, uses_reserve, defers_sync)
             if chunk := await self._run(stage):
@@ -297,7 +297,7 @@ class FileChunks:
         self._directories.save_usage()
         if self.is_complete():
             self._directories.mark_complete()
-        self._bulk.close()
+        self._bulk_sync.close()
 
     async def _begin_compressing(self, digest: bytes, data: bytes) -> None:
         """Enable compression if it is allowed, and this chunk is compressible."""
@@ -305,23 +305,25 @@ class FileChunks:
             return
         if await self._run(partial(chunk_files.compress, digest, data)) is not None:
             await self.before_compressing()
-            self._compresses = True
+            self._is_compressing = True
 
     def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         read = partial(self._read, digest, start, stop)
-        if self._warm is None or stop is None or stop - start > RANGE_BYTES_MAX:
+        if self._warm_chunks is None or stop is None or stop - start > RANGE_BYTES_MAX:
             return self._run(read)
-        if self._warm.has(digest):
-            if data := self._warm.read(self._path(digest), digest, start, stop):
+        if self._warm_chunks.has(digest):
+            if data := self._warm_chunks.read(self._path(digest), digest, start, stop):
                 return succeed(data)
             read = partial(self._read_ahead, digest, start, stop)
-        return self._run(read).addCallback(_mark_warm, self._warm, digest)
+        return self._run(read).addCallback(_mark_warm, self._warm_chunks, digest)
 
-    def names(self, first_byte: int) -> Deferred[list[bytes]]:
+    def list_digests(self, first_byte: int) -> Deferred[list[bytes]]:
         directory = (
-            self._quarantine if first_byte == IN_QUARANTINE else self._directories.all[first_byte]
+            self._quarantine
+            if first_byte == IN_QUARANTINE
+            else self._directories.by_first_byte[first_byte]
         )
-        return self._run(directory.digests)
+        return self._run(directory.list_digests)
 
     def has(self, digest: bytes) -> bool:
         # The order matters. A name counts as unsynced before the file appears.
@@ -333,18 +335,18 @@ class FileChunks:
         self._remove(digest, None)
 
     def set_aside(self, digest: bytes) -> None:
-        self._remove(digest, self._unclaimed)
+        self._remove(digest, self._unclaimed_dir)
 
     def _remove(self, digest: bytes, destination: str | None) -> None:
         try:
-            with (directory := self._directories.of(digest)).lock:
+            with (directory := self._directories.directory_of(digest)).lock:
                 self._quarantine.remove(digest, destination)
                 directory.remove(digest, destination)
         except OSError as error:
             raise StorageFault(f"A chunk cannot be removed: {error.strerror}") from error
 
     def count(self, first_byte: int) -> Deferred[None]:
-        return self._run(partial(self._directories.count, first_byte))
+        return self._run(partial(self._directories.recount_bytes, first_byte))
 
     def next_count(self) -> int | None:
         return self._directories.next_count
@@ -370,10 +372,10 @@ class FileChunks:
     ) -> StagedChunk | None:
         """Stage a chunk unless it is stored. Return it if the writer must wait for its flush."""
         if not is_verified:
-            verify(digest, data)
+            verify_digest(digest, data)
         staging = self._staging
         path = self._path(digest)
-        with self._writing[digest[0]], _translating_write_errors():
+        with self._write_locks[digest[0]], _translating_write_errors():
             self.folders.check()
             chunk = staging.get(digest)
             replaced_bytes = file_size(path)
@@ -393,12 +395,14 @@ class FileChunks:
         self, digest: bytes, data: bytes, uses_reserve: bool, replaced_bytes: int
     ) -> StagedChunk:
         """Write a temporary file. The `replaced_bytes` of a bad copy count as free space."""
-        compressed_data = chunk_files.compress(digest, data) if self._compresses else None
+        compressed_data = chunk_files.compress(digest, data) if self._is_compressing else None
         file_content = compressed_data or data
         previous_fault = self._staging.last_fault
-        path = f"{self._temp}/{digest.hex()}.{next(self._numbers)}"
+        path = f"{self._temp_dir}/{digest.hex()}.{next(self._temp_numbers)}"
         # If each file needs its own sync, the writers do those in parallel.
-        chunk = StagedChunk(digest, path, len(file_content), is_synced=not self._bulk.has_syncfs)
+        chunk = StagedChunk(
+            digest, path, len(file_content), is_synced=not self._bulk_sync.has_syncfs
+        )
 
         def write() -> None:
             free_bytes = self.free_bytes(uses_reserve=uses_reserve) if self._reserve_bytes else None
@@ -429,7 +433,7 @@ class FileChunks:
             self.folders.check()  # An unmounted disk must not report its chunks as missing.
             raise MissingChunks((digest,)) from None
         except OSError as error:
-            if error.errno in BAD_SECTOR:
+            if error.errno in BAD_SECTOR_ERRNOS:
                 raise Corrupt(f"The disk cannot read {path}.") from error
             reason = error.strerror
             raise StorageFault(f"The chunk {digest.hex()} cannot be read: {reason}") from error
@@ -440,7 +444,7 @@ class FileChunks:
 
     def _recheck(self, digest: bytes) -> bytes:
         """Read a suspect chunk from the device, and move it into or out of quarantine."""
-        directory = self._directories.of(digest)
+        directory = self._directories.directory_of(digest)
         with directory.lock:  # A writer may be repairing the chunk.
             try:
                 return _read_file(directory.path_of(digest), digest)
@@ -457,7 +461,7 @@ class FileChunks:
 
     def _free_replaced(self, digest: bytes) -> None:
         """Delete the quarantined copy of a chunk that was just written or verified."""
-        with suppress(OSError), self._directories.of(digest).lock:
+        with suppress(OSError), self._directories.directory_of(digest).lock:
             if self.has(digest):
                 self._quarantine.remove(digest)
 
@@ -466,7 +470,7 @@ class FileChunks:
         with _translating_write_errors():
             try:
                 self.folders.restore()
-                probe = os.path.join(self._temp, "probe")
+                probe = os.path.join(self._temp_dir, "probe")
                 with open(probe, "wb", buffering=0) as file:
                     os.unlink(probe)
                     if file.write(bytes(size)) < size:  # A short write means a full disk.
@@ -475,11 +479,11 @@ class FileChunks:
                 self.folders.restore()  # A cleanup job is removing directories concurrently.
 
     def _path(self, digest: bytes) -> str:
-        return self._directories.of(digest).path_of(digest)
+        return self._directories.directory_of(digest).path_of(digest)
 
 
 def _mark_warm(data: bytes, warm_chunks: WarmChunks, digest: bytes) -> bytes:
-    warm_chunks.note(digest)
+    warm_chunks.mark_opened(digest)
     return data
 
 
@@ -497,9 +501,9 @@ def _read_file(path: str, digest: bytes, start: int = 0, stop: int | None = None
             return range_data
         else:
             file_content = os.read(fd, os.fstat(fd).st_size)
-        data = verify(digest, chunk_files.content_of(digest, file_content))
+        data = verify_digest(digest, chunk_files.decode_content(digest, file_content))
         is_suspect = stop not in (None, CACHED_END)
-        if data is file_content and chunk_files.lacks_checksums(fd, are_doubted=is_suspect):
+        if data is file_content and chunk_files.needs_checksums(fd, is_suspect=is_suspect):
             chunk_files.store_block_checksums(fd, digest, data)
         return data[start:stop]
     finally:
@@ -511,7 +515,7 @@ def _translating_write_errors() -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        if is_full(error.errno):
+        if is_disk_full(error.errno):
             raise StorageFull from error
         raise StorageFault(f"A chunk cannot be written: {error.strerror}.") from error
 

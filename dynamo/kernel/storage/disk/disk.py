@@ -29,7 +29,7 @@ from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.disk.warm_chunks import WarmChunks
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.paths import is_dir
-from dynamo.runtime.worker_threads import Run, WorkerThreads
+from dynamo.runtime.worker_threads import Executor, WorkerThreads
 
 PROBE_BYTES = 1024 * 1024
 """A disk counts as full if a chunk of this size does not fit."""
@@ -37,7 +37,7 @@ PROBE_BYTES = 1024 * 1024
 RESERVE_BYTES = 64 * 1024 * 1024
 """Free space reserved for deletes, so that a full disk can be cleaned up."""
 
-HELD_BYTES = 16 * 1024 * 1024
+PREALLOCATED_BYTES = 16 * 1024 * 1024
 """Space preallocated for deletes, in case another program fills the disk."""
 
 CHUNK_THREADS = 3
@@ -55,7 +55,7 @@ class Disk(Protocol):
     def chunks(self) -> Chunks: ...
 
     @property
-    def run(self) -> Run:
+    def run(self) -> Executor:
         """The single-threaded executor for blocking engine calls."""
 
     @property
@@ -84,7 +84,7 @@ OpenDisk = Callable[[], Disk]
 
 
 @frees_space
-def _probe(txn: Transaction) -> None:
+def _force_write(txn: Transaction) -> None:
     """Force a commit to write to disk, without changing any row."""
     txn.put("meta", b"probe", b"")
     txn.delete("meta", b"probe")
@@ -102,96 +102,99 @@ class LocalDisk:
         reactor: Any,
         on_damage: Callable[[str], object] = lambda reason: None,
     ) -> None:
-        self._where = os.fspath(data_dir)
-        make_private_directory(self._where)
+        self._data_dir = os.fspath(data_dir)
+        make_private_directory(self._data_dir)
         self._writer = WorkerThreads(reactor)
         self._chunk_threads = WorkerThreads(reactor, "chunks", CHUNK_THREADS)
         self._readers = WorkerThreads(reactor, "reader", READ_THREADS)
         self.engine = LmdbEngine(
             os.path.join(data_dir, "store"),
             reserve_bytes=RESERVE_BYTES,
-            held_bytes=HELD_BYTES,
+            preallocated_bytes=PREALLOCATED_BYTES,
             on_damage=on_damage,
         )
         self._seconds = reactor.seconds
         self.health = DiskHealth(reactor.seconds)
-        self.run: Run = self.health.watch("store", self._writer.run)
+        self.run: Executor = self.health.watch("store", self._writer.run)
         self.preloader = Preloader(self._readers.run)
-        self.health.space = self._space()
-        self.health.set_aside = find_quarantined_data(self._where)
-        self._present: Callable[[], tuple[ChunkLabel, bytes]] | None = None
-        self._restored = 0
+        self.health.space = self._measure_space()
+        self.health.quarantined = find_quarantined_data(self._data_dir)
+        self._current_label: Callable[[], tuple[ChunkLabel, bytes]] | None = None
+        self._restore_count = 0
         self.chunks = FileChunks(
             os.path.join(data_dir, "chunks"),
             self.health.guard("chunks", self._chunk_threads.run, CHUNK_THREADS),
             reserve_bytes=RESERVE_BYTES,
             warm=WarmChunks(reactor.seconds),
         )
-        for name, sync_times in (("store", self.engine.syncs), ("chunks", self.chunks.syncs)):
+        for name, sync_times in (
+            ("store", self.engine.sync_times),
+            ("chunks", self.chunks.sync_times),
+        ):
             sync_times.seconds = reactor.seconds
-            self.health.syncs[os.path.join(self._where, name)] = sync_times
+            self.health.sync_times[os.path.join(self._data_dir, name)] = sync_times
 
-    def keep_label(self, current_label: Callable[[], tuple[ChunkLabel, bytes]]) -> None:
+    def maintain_label(self, current_label: Callable[[], tuple[ChunkLabel, bytes]]) -> None:
         """Write the label from `current_label()` now, at each disk check, and at shutdown."""
-        self._present = current_label
+        self._current_label = current_label
         self._write_label()
 
     def check(self) -> Deferred[None]:
         started_at = self._seconds()
         # Only the store check runs on the commit thread, so the rest cannot delay commits.
         check = self._writer.run(self._check_store)
-        check.addBoth(lambda fault: self._chunk_threads.run(partial(self._check, fault)))
-        return check.addCallbacks(self._checked, self._check_failed, (started_at,))
+        check.addBoth(lambda fault: self._chunk_threads.run(partial(self._check_chunks, fault)))
+        return check.addCallbacks(self._check_passed, self._check_failed, (started_at,))
 
     def _check_store(self) -> None:
         self.engine.check()
         self.engine.maintain()
-        if self.health.has_fault("store") or self.engine.syncs.is_doubtful:
-            sole_outcome(self.engine.commit([_probe]))
+        if self.health.has_fault("store") or self.engine.sync_times.is_suspected_slow:
+            sole_outcome(self.engine.commit([_force_write]))
 
-    def _space(self) -> DiskSpace:
+    def _measure_space(self) -> DiskSpace:
         """Return the disk usage. If store and chunks are on separate disks, use the fuller."""
-        paths = [os.path.join(self._where, name) for name in ("store", "chunks")]
+        paths = [os.path.join(self._data_dir, name) for name in ("store", "chunks")]
         spaces = [disk_space(path) for path in paths if is_dir(path, if_unknown=False)]
-        spaces = spaces or [disk_space(self._where)]
+        spaces = spaces or [disk_space(self._data_dir)]
         fuller_disk = min(spaces, key=lambda space: space.free)
         chunks_disk = spaces[-1]
         return replace(fuller_disk, inodes=chunks_disk.inodes, inodes_free=chunks_disk.inodes_free)
 
     def _write_label(self) -> None:
-        if self._present is not None:
+        if self._current_label is not None:
             with suppress(StorageFault, OSError):
                 self.chunks.folders.check()
-                write_label(Path(self._where), *self._present())
+                write_label(Path(self._data_dir), *self._current_label())
 
-    def _check(self, store_fault: Failure | None = None) -> tuple[DiskSpace, int]:
-        if self.chunks.folders.restored > self._restored:
-            self._restored = self.chunks.folders.restored
-            self.chunks.is_doubted = True
+    def _check_chunks(self, store_fault: Failure | None = None) -> tuple[DiskSpace, int]:
+        if self.chunks.folders.restore_count > self._restore_count:
+            self._restore_count = self.chunks.folders.restore_count
+            self.chunks.needs_audit = True
         self._write_label()
-        self.health.set_aside = find_quarantined_data(self._where)
+        self.health.quarantined = find_quarantined_data(self._data_dir)
         if store_fault is not None:
             store_fault.raiseException()
         # Record the usage first, because the checks below raise on a full disk.
-        self.health.space = space = self._space()
+        self.health.space = space = self._measure_space()
         self.chunks.maintain()
         # Under a quota, only a trial write shows whether a chunk fits.
-        self.chunks.check(PROBE_BYTES if self.health.full else 1)
+        self.chunks.check(PROBE_BYTES if self.health.is_full else 1)
         if space.free < RESERVE_BYTES + PROBE_BYTES:
             raise StorageFull
-        return space, self.chunks.folders.restored
+        return space, self.chunks.folders.restore_count
 
-    def _checked(self, check_result: tuple[DiskSpace, int], started_at: float) -> None:
-        self.health.limit = ""
+    def _check_passed(self, check_result: tuple[DiskSpace, int], started_at: float) -> None:
+        self.health.limit_reason = ""
         self.health.clear_faults_before("store", started_at)
         self.health.record_passed_check(*check_result, started_at)
 
     def _check_failed(self, failure: Failure) -> None:
         fault = failure.value
-        self.health.limit = str(fault) if isinstance(fault, AddressSpaceExhausted) else ""
+        self.health.limit_reason = str(fault) if isinstance(fault, AddressSpaceExhausted) else ""
         if not isinstance(fault, StorageFault):
-            fault = StorageFault(f"The data directory {self._where} cannot be used: {fault}")
-        self.health.note("check", fault)
+            fault = StorageFault(f"The data directory {self._data_dir} cannot be used: {fault}")
+        self.health.record_fault("check", fault)
 
     def stop_reading(self) -> Deferred[None]:
         return self._readers.stop()

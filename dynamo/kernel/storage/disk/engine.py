@@ -71,7 +71,7 @@ class TouchedPages(NamedTuple):
     """The first row key after these pages, or b"" at the end of the table."""
 
     pages: int
-    missing: int
+    uncached_pages: int
     """The number of pages that were not in the page cache."""
 
 
@@ -93,7 +93,7 @@ class View(Protocol):
 class Transaction(View, Protocol):
     """A view that can also write, and that sees its own writes."""
 
-    remembered: dict[str, Any]
+    meta_cache: dict[str, Any]
     """A cache of values derived from table `meta`, cleared whenever that table changes."""
 
     def put(self, table: str, key: bytes, value: bytes) -> None: ...
@@ -137,14 +137,14 @@ class Engine(Protocol):
         Uncached pages are prefetched. Reactor thread only.
         """
 
-    def begin_read(self, table: str, key: bytes) -> int:
+    def prefetch_value(self, table: str, key: bytes) -> int:
         """Prefetch a large value. Reactor thread only.
 
-        Return a token for `has_read`, or 0 if the value appears to be cached.
+        Return a token for `poll_prefetch`, or 0 if the value appears to be cached.
         """
 
-    def has_read(self, token: int) -> bool:
-        """Return True if the prefetch with this `begin_read` token has completed."""
+    def poll_prefetch(self, token: int) -> bool:
+        """Return True if the prefetch with this `prefetch_value` token has completed."""
 
     def evict_value(self, table: str, key: bytes) -> None:
         """Evict a value from the page cache. Thread-safe."""
@@ -155,10 +155,10 @@ class Engine(Protocol):
     def count(self, table: str) -> int:
         """Return a table's number of rows, without reading them."""
 
-    def pages(self, table: str) -> int:
+    def count_pages(self, table: str) -> int:
         """Return a table's number of leaf pages, or 0 if the engine has no pages."""
 
-    def next_pages(self, table: str, start: bytes, count: int) -> PageRun:
+    def measure_pages(self, table: str, start: bytes, count: int) -> PageRun:
         """Measure the fill factor of `count` pages from row `start`. Thread-safe."""
 
     def commit(self, jobs: Sequence[Job]) -> list[Any]:
@@ -168,7 +168,7 @@ class Engine(Protocol):
         are committed; the others get `StorageFull`.
         """
 
-    def number(self) -> int:
+    def commit_number(self) -> int:
         """Return the sequence number of the last non-empty commit. No view is more recent.
 
         The number is persistent, and only decreases if the data directory is rolled back.

@@ -34,25 +34,27 @@ BTRFS = 0x9123683E
 TMPFS = 0x01021994
 """File system types, as `statfs` reports them on Linux."""
 
-IN_PLACE = (EXT4, XFS, TMPFS)
+IN_PLACE_FILE_SYSTEMS = (EXT4, XFS, TMPFS)
 
 _BAD_SECTOR_NAMES = ("EIO", "EBADMSG", "EILSEQ", "ENODATA", "EUCLEAN", "EINTEGRITY")
-BAD_SECTOR = tuple(getattr(errno, name) for name in _BAD_SECTOR_NAMES if hasattr(errno, name))
+BAD_SECTOR_ERRNOS = tuple(
+    getattr(errno, name) for name in _BAD_SECTOR_NAMES if hasattr(errno, name)
+)
 """The `errno` values that indicate unreadable media on this platform."""
 
 _KEEP_SIZE = 1
-_local = threading.local()
-_system = ctypes.CDLL(None, use_errno=True)
+_thread_state = threading.local()
+_libc = ctypes.CDLL(None, use_errno=True)
 
 
-def is_full(code: int | None) -> bool:
+def is_disk_full(code: int | None) -> bool:
     """Return True if an `errno` means a full disk, an exceeded quota or a file size limit."""
     return code in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
-def remedy(code: int | None) -> str:
+def suggest_remedy(code: int | None) -> str:
     """Return advice for the operator about a write that failed with this `errno`."""
-    if is_full(code):
+    if is_disk_full(code):
         return "free up space on its disk"
     if code == errno.EROFS:
         return "check the system log for why its disk is read-only, and remount it read-write"
@@ -68,17 +70,17 @@ def file_system_type(path: str) -> int | None:
     if sys.platform != "linux":
         return None
     statfs_buffer = (ctypes.c_ulong * 32)()  # A `struct statfs`, which begins with the type.
-    return int(statfs_buffer[0]) if _system.statfs(os.fsencode(path), statfs_buffer) == 0 else None
+    return int(statfs_buffer[0]) if _libc.statfs(os.fsencode(path), statfs_buffer) == 0 else None
 
 
 def writes_in_place(path: str) -> bool:
     """Return True if this file system is known to overwrite data without allocating space."""
-    return file_system_type(path) in IN_PLACE
+    return file_system_type(path) in IN_PLACE_FILE_SYSTEMS
 
 
 def preallocate_range(path: str, start: int, size: int) -> bool:
     """Preallocate space without changing the file's size. Return False if unsupported."""
-    fallocate = getattr(_system, "fallocate64", None) or _system.fallocate
+    fallocate = getattr(_libc, "fallocate64", None) or _libc.fallocate
     fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
     try:
         status = fallocate(fd, _KEEP_SIZE, ctypes.c_int64(start), ctypes.c_int64(size))
@@ -132,38 +134,38 @@ def write_file(path: str, data: bytes, *, sync: bool) -> None:
     """
     if len(data) >= DIRECT_BYTES_MIN and O_DIRECT:
         try:
-            _write(path, data, O_DIRECT, sync)
+            _write_with_flags(path, data, O_DIRECT, sync)
             return
         except OSError as error:
             if error.errno != errno.EINVAL:
                 raise
-    _write(path, data, 0, sync)
+    _write_with_flags(path, data, 0, sync)
 
 
-def _write(path: str, data: bytes, flags: int, sync: bool) -> None:
+def _write_with_flags(path: str, data: bytes, flags: int, sync: bool) -> None:
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | flags, 0o600)
     try:
-        (_fill_direct if flags & O_DIRECT else _fill)(fd, data)
+        (_write_all_direct if flags & O_DIRECT else _write_all)(fd, data)
         if sync:
             os.fsync(fd)
     finally:
         os.close(fd)
 
 
-def _fill(fd: int, data: bytes | memoryview) -> None:
+def _write_all(fd: int, data: bytes | memoryview) -> None:
     remainder = memoryview(data)
     while remainder:
         remainder = remainder[os.write(fd, remainder) :]
 
 
-def _fill_direct(fd: int, data: bytes) -> None:
+def _write_all_direct(fd: int, data: bytes) -> None:
     """Write whole blocks from an aligned buffer, then truncate the padding."""
-    scratch = _scratch()
+    scratch = _scratch_buffer()
     for start in range(0, len(data), SCRATCH_BYTES):
         size = min(SCRATCH_BYTES, len(data) - start)
         scratch[:size] = data[start : start + size]
         # A full disk causes a short write at a block boundary; the next write raises.
-        _fill(fd, scratch[: -(-size // BLOCK_BYTES) * BLOCK_BYTES])
+        _write_all(fd, scratch[: -(-size // BLOCK_BYTES) * BLOCK_BYTES])
     if len(data) % BLOCK_BYTES:
         os.ftruncate(fd, len(data))
 
@@ -171,21 +173,21 @@ def _fill_direct(fd: int, data: bytes) -> None:
 def read_device(path: str, start: int = 0, stop: int = sys.maxsize) -> bytes:
     """Read a file, or a block-aligned range of it, with O_DIRECT where that is supported."""
     try:
-        return _read(path, start, stop, O_DIRECT)
+        return _read_with_flags(path, start, stop, O_DIRECT)
     except OSError as error:
         if error.errno != errno.EINVAL:
             raise
-    return _read(path, start, stop, 0)
+    return _read_with_flags(path, start, stop, 0)
 
 
-def _read(path: str, offset: int, stop: int, flags: int) -> bytes:
+def _read_with_flags(path: str, offset: int, stop: int, flags: int) -> bytes:
     parts = []
     with open(path, "rb", 0, opener=lambda name, mode: os.open(name, mode | flags)) as file:
         end = min(stop, os.fstat(file.fileno()).st_size)
         while offset < end and (
-            count := os.preadv(file.fileno(), [_scratch()[: stop - offset]], offset)
+            count := os.preadv(file.fileno(), [_scratch_buffer()[: stop - offset]], offset)
         ):
-            parts.append(bytes(_scratch()[:count]))
+            parts.append(bytes(_scratch_buffer()[:count]))
             offset += count
     return b"".join(parts)
 
@@ -197,11 +199,11 @@ def drop_cache(path: str, start: int = 0, size: int = 0) -> None:
             os.posix_fadvise(file.fileno(), start, size, os.POSIX_FADV_DONTNEED)
 
 
-def _scratch() -> memoryview:
+def _scratch_buffer() -> memoryview:
     """Return this thread's page-aligned buffer for direct I/O."""
-    scratch: memoryview | None = getattr(_local, "scratch", None)
+    scratch: memoryview | None = getattr(_thread_state, "scratch", None)
     if scratch is None:
-        scratch = _local.scratch = memoryview(mmap.mmap(-1, SCRATCH_BYTES))
+        scratch = _thread_state.scratch = memoryview(mmap.mmap(-1, SCRATCH_BYTES))
     return scratch
 
 
@@ -213,7 +215,7 @@ class DirectoryLock:
     """
 
     def __init__(self, path: str) -> None:
-        self._handles = [os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)]
+        self._fds = [os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)]
         lock_path = os.path.join(path, "owner.lock")
         try:
             self._lock_directory_itself()
@@ -230,17 +232,17 @@ class DirectoryLock:
             ) from error
 
     def close(self) -> None:
-        while self._handles:
-            os.close(self._handles.pop())
+        while self._fds:
+            os.close(self._fds.pop())
 
     def _lock_file(self, path: str) -> None:
         try:
             fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
-            if is_full(error.errno) or error.errno == errno.EISDIR:
+            if is_disk_full(error.errno) or error.errno == errno.EISDIR:
                 return  # Rely on the directory lock alone.
             raise
-        self._handles.append(fd)
+        self._fds.append(fd)
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         # The pid only serves the error message, so a full disk must not prevent startup.
         with suppress(OSError):
@@ -249,7 +251,7 @@ class DirectoryLock:
 
     def _lock_directory_itself(self) -> None:
         try:
-            fcntl.flock(self._handles[0], fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(self._fds[0], fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise
         except OSError:

@@ -23,10 +23,10 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import NotReady, Overloaded, StorageFault
 from dynamo.kernel.storage.disk.engine import Engine, Job
-from dynamo.kernel.storage.disk.health import SILENT
-from dynamo.runtime.worker_threads import Run
+from dynamo.kernel.storage.disk.health import UNRESPONSIVE_MESSAGE
+from dynamo.runtime.worker_threads import Executor
 
-GATHER_EACH_S = 0.0002
+GATHER_PER_WRITE_S = 0.0002
 """Commit delay per write in the previous commit, to build larger batches. A single writer is not
 delayed."""
 
@@ -38,7 +38,7 @@ T = TypeVar("T")
 Settle = Callable[[Any], Any]
 """A callback that maps a committed job's result to the value that its caller receives."""
 
-Entry = tuple[Job, Deferred[Any], Settle | None, int]
+QueuedJob = tuple[Job, Deferred[Any], Settle | None, int]
 """A job, its caller's Deferred, its `settle` callback, and its number of client writes."""
 
 
@@ -60,7 +60,7 @@ class GroupCommitter:
     """
 
     _engine: Engine
-    _run: Run
+    _run: Executor
     _jobs_max: int = 1024
     _queue_max: int = QUEUE_MAX
     _on_commit: Callable[[int], object] = lambda jobs: None
@@ -72,7 +72,7 @@ class GroupCommitter:
     """A job appended to every commit. Its result is discarded."""
 
     _state: CommitState = attrs.field(default=CommitState.IDLE, init=False)
-    _queue: deque[Entry] = attrs.field(factory=deque, init=False)
+    _queue: deque[QueuedJob] = attrs.field(factory=deque, init=False)
     _closed: Deferred[None] | None = attrs.field(default=None, init=False)
 
     @property
@@ -100,7 +100,7 @@ class GroupCommitter:
         if len(self._queue) >= self._queue_max:
             return fail(Overloaded("commit queue"))
         if self._state is CommitState.COMMITTING and self._is_hanging():
-            return fail(StorageFault(SILENT))
+            return fail(StorageFault(UNRESPONSIVE_MESSAGE))
         deferred: Deferred[Any] = Deferred()
         self._queue.append((job, deferred, settle, writes))
         if self._state is CommitState.IDLE:
@@ -128,13 +128,13 @@ class GroupCommitter:
     async def _commit_queued(self) -> None:
         running_commit = None
         while running_commit or self._queue:
-            batch, commit = running_commit or self._begin()
+            batch, commit = running_commit or self._begin_commit()
             outcomes = await commit
             self.commits += 1
             pause = self._begin_pause(sum([writes for _, _, _, writes in batch]))
             # Start the next commit before delivering results, to keep the disk busy.
-            running_commit = self._begin() if self._queue and pause is None else None
-            _deliver(batch, outcomes)
+            running_commit = self._begin_commit() if self._queue and pause is None else None
+            _deliver_outcomes(batch, outcomes)
             self._on_commit(len(batch))
             if pause is not None:
                 self._state = CommitState.GATHERING
@@ -144,7 +144,7 @@ class GroupCommitter:
             self._state = CommitState.CLOSED
             self._run(self._engine.close).chainDeferred(self._closed)
 
-    def _begin(self) -> tuple[list[Entry], Deferred[list[Any]]]:
+    def _begin_commit(self) -> tuple[list[QueuedJob], Deferred[list[Any]]]:
         self._state = CommitState.COMMITTING
         batch = [self._queue.popleft() for _ in range(min(len(self._queue), self._jobs_max))]
         jobs = [job for job, _, _, _ in batch]
@@ -157,11 +157,13 @@ class GroupCommitter:
         if writes < 2 or self._call_later is None or self.is_closing:
             return None
         pause: Deferred[None] = Deferred()
-        self._call_later(min(GATHER_EACH_S * writes, GATHER_MAX_S), partial(pause.callback, None))
+        self._call_later(
+            min(GATHER_PER_WRITE_S * writes, GATHER_MAX_S), partial(pause.callback, None)
+        )
         return pause
 
 
-def _deliver(batch: list[Entry], outcomes: list[Any]) -> None:
+def _deliver_outcomes(batch: list[QueuedJob], outcomes: list[Any]) -> None:
     for (_, deferred, settle, _), outcome in zip(batch, outcomes, strict=False):
         if isinstance(outcome, BaseException):
             deferred.errback(Failure(outcome))

@@ -17,22 +17,22 @@ from dynamo.errors import Corrupt, MissingChunks, NotReady, StorageFault, Storag
 from dynamo.kernel.storage.disk.quarantined_data import QuarantinedData
 from dynamo.kernel.storage.disk.sync_latency import SyncTimes
 from dynamo.kernel.wire.node_info import DiskSpace
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.worker_threads import Executor
 
-_DAMAGE = (Corrupt, MissingChunks)
+_DAMAGE_ERRORS = (Corrupt, MissingChunks)
 """Errors that `dynamo.kernel.repair.corruption_repair` handles. They are not disk faults."""
 
 T = TypeVar("T")
 
-REMEMBERED_S = 30.0
+FAULT_REPORTED_S = 30.0
 """Seconds for which a disk error is still reported after its last occurrence."""
 
-HANGS_S = 10.0
+HANG_TIMEOUT_S = 10.0
 """A disk counts as hung after this many seconds without progress."""
 
-SILENT = "The disk of this node is unresponsive."
+UNRESPONSIVE_MESSAGE = "The disk of this node is unresponsive."
 
-RESTORED_S = 3600.0
+RESTORE_REPORTED_S = 3600.0
 """How long recreated directories are reported."""
 
 
@@ -41,7 +41,7 @@ class DiskHealth:
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         self._seconds = seconds
-        self._last: dict[str, tuple[float, str]] = {}
+        self._last_faults: dict[str, tuple[float, str]] = {}
         self._in_flight: Counter[str] = Counter()
         """Calls in flight, by component."""
         self._progress_at: dict[str, float] = {}
@@ -50,17 +50,17 @@ class DiskHealth:
         self.space: DiskSpace | None = None
         self.bytes_per_day: int | None = None
         """The growth rate of disk usage, set by `dynamo.ops.capacity.store`."""
-        self.set_aside = QuarantinedData()
-        self.limit = ""
+        self.quarantined = QuarantinedData()
+        self.limit_reason = ""
         """Why the store cannot grow despite free disk space, or ""."""
-        self._restored = 0
+        self._restore_count = 0
         self._restored_at: float | None = None
-        self.syncs: dict[str, SyncTimes] = {}
+        self.sync_times: dict[str, SyncTimes] = {}
         """Sync latencies by directory."""
         self.faults: Counter[str] = Counter()
         """Error counts by component: "store", "chunks" or "check"."""
 
-    def watch(self, component: str, run: Run) -> Run:
+    def watch(self, component: str, run: Executor) -> Executor:
         """Wrap an executor so that its progress and errors are recorded under `component`."""
 
         def run_watched(call: Callable[[], T], /) -> Deferred[T]:
@@ -74,7 +74,7 @@ class DiskHealth:
 
         return run_watched
 
-    def guard(self, component: str, run: Run, threads: int) -> Run:
+    def guard(self, component: str, run: Executor, threads: int) -> Executor:
         """Like `watch`, but fail new calls with `NotReady` while all `threads` hang.
 
         Queued calls would otherwise hold their data in memory indefinitely.
@@ -82,35 +82,35 @@ class DiskHealth:
         run_watched = self.watch(component, run)
 
         def run_guarded(call: Callable[[], T], /) -> Deferred[T]:
-            if self._in_flight[component] >= threads and self.is_silent(component, HANGS_S):
-                return fail(NotReady(SILENT))
+            if self._in_flight[component] >= threads and self.is_stalled(component, HANG_TIMEOUT_S):
+                return fail(NotReady(UNRESPONSIVE_MESSAGE))
             return run_watched(call)
 
         return run_guarded
 
-    def is_silent(self, component: str, timeout_s: float) -> bool:
+    def is_stalled(self, component: str, timeout_s: float) -> bool:
         """Return True if a busy component has completed no call for `timeout_s`."""
         return (
             self._in_flight[component] > 0
             and self._seconds() - self._progress_at[component] >= timeout_s
         )
 
-    def note(self, component: str, fault: StorageFault) -> None:
+    def record_fault(self, component: str, fault: StorageFault) -> None:
         """Record a component's storage error."""
         self.faults[component] += 1
         if isinstance(fault, StorageFull):
             self._full_at = self._seconds()
         else:
-            self._last[component] = (self._seconds(), str(fault))
+            self._last_faults[component] = (self._seconds(), str(fault))
 
     def has_fault(self, component: str) -> bool:
         """Return True if a component has failed and has not passed a check since."""
-        return component in self._last
+        return component in self._last_faults
 
-    def clear_faults_before(self, component: str, since: float) -> None:
-        """Clear a component's errors that predate a successful check, which began at `since`."""
-        if component in self._last and self._last[component][0] < since:
-            del self._last[component]
+    def clear_faults_before(self, component: str, started_at: float) -> None:
+        """Clear a component's errors that predate a successful check, which began at `started_at`."""
+        if component in self._last_faults and self._last_faults[component][0] < started_at:
+            del self._last_faults[component]
 
     def space_with_growth_rate(self) -> DiskSpace | None:
         """Return the disk usage together with its growth rate."""
@@ -124,35 +124,35 @@ class DiskHealth:
         `restore_count` counts how often missing directories have been recreated.
         """
         self.space = space
-        self._last.pop("check", None)
+        self._last_faults.pop("check", None)
         if self._full_at is not None and self._full_at < started_at:
             self._full_at = None  # One file was too large, or space has been freed.
-        if restore_count > self._restored:
-            self._restored = restore_count
+        if restore_count > self._restore_count:
+            self._restore_count = restore_count
             self._restored_at = self._seconds()
 
     @property
-    def failing(self) -> tuple[str, ...]:
+    def recent_errors(self) -> tuple[str, ...]:
         """The messages of recent disk errors."""
-        cutoff = self._seconds() - REMEMBERED_S
+        cutoff = self._seconds() - FAULT_REPORTED_S
         return tuple(
             dict.fromkeys(
-                message for failed_at, message in self._last.values() if failed_at >= cutoff
+                message for failed_at, message in self._last_faults.values() if failed_at >= cutoff
             )
         )
 
     @property
-    def full(self) -> bool:
+    def is_full(self) -> bool:
         """True if a write recently failed for lack of space, and no check has passed since."""
-        return self._full_at is not None and self._seconds() - self._full_at <= REMEMBERED_S
+        return self._full_at is not None and self._seconds() - self._full_at <= FAULT_REPORTED_S
 
     @property
-    def restored(self) -> int:
+    def recent_restores(self) -> int:
         """How often directories were recreated, or 0 if none was within the last hour."""
         restored_at = self._restored_at
         return (
-            self._restored
-            if restored_at is not None and self._seconds() - restored_at <= RESTORED_S
+            self._restore_count
+            if restored_at is not None and self._seconds() - restored_at <= RESTORE_REPORTED_S
             else 0
         )
 
@@ -163,7 +163,7 @@ class DiskHealth:
         if isinstance(result, Failure):
             outcomes = (result.value,)
         for outcome in outcomes:
-            if isinstance(outcome, StorageFault) and not isinstance(outcome, _DAMAGE):
-                self.note(component, outcome)
+            if isinstance(outcome, StorageFault) and not isinstance(outcome, _DAMAGE_ERRORS):
+                self.record_fault(component, outcome)
                 break  # The jobs of one commit fail together, so they count as one fault.
         return result

@@ -18,9 +18,9 @@ from urllib.parse import quote, unquote
 
 from dynamo.runtime.atomic_file import replace_file, sync_directory
 
-LABEL = "chunks/label"
+LABEL_FOLDER = "chunks/label"
 
-MEMBERS = "members"
+MEMBERS_FILE = "members"
 """The file that lists the known members, so that a node that lost its store can find its
 cluster."""
 
@@ -46,7 +46,7 @@ def read_label(data_dir: Path) -> ChunkLabel | None:
     """Return the label of a data directory, or None if it is missing or damaged."""
     try:
         # Restoring over an existing directory leaves several labels, which forces an audit.
-        names = [map(unquote, name.split(",")) for name in os.listdir(data_dir / LABEL)]
+        names = [map(unquote, name.split(",")) for name in os.listdir(data_dir / LABEL_FOLDER)]
         labels = [ChunkLabel(node, store, run, int(commit)) for node, store, run, commit in names]
         latest_label = max(labels, key=lambda label: label.commit)
     except (OSError, ValueError):
@@ -55,8 +55,8 @@ def read_label(data_dir: Path) -> ChunkLabel | None:
 
 
 def read_members(data_dir: Path) -> bytes:
-    """Return the content of the file `MEMBERS`, or b"" if it cannot be read."""
-    with suppress(OSError), open(data_dir / MEMBERS, "rb") as file:
+    """Return the content of the file `MEMBERS_FILE`, or b"" if it cannot be read."""
+    with suppress(OSError), open(data_dir / MEMBERS_FILE, "rb") as file:
         return file.read(MEMBERS_BYTES_MAX)
     return b""
 
@@ -64,13 +64,15 @@ def read_members(data_dir: Path) -> bytes:
 def write_label(data_dir: Path, label: ChunkLabel, members: bytes) -> None:
     """Rewrite the label and the members file if they changed. Blocks; not thread-safe."""
     with suppress(OSError):
-        _rename(data_dir / LABEL, ",".join(quote(str(field), safe="") for field in label))
+        _rename_label(
+            data_dir / LABEL_FOLDER, ",".join(quote(str(field), safe="") for field in label)
+        )
     if members and members != read_members(data_dir):
         with suppress(OSError):  # The next call tries again.
-            replace_file(data_dir / MEMBERS, members)
+            replace_file(data_dir / MEMBERS_FILE, members)
 
 
-def _rename(folder: Path, name: str) -> None:
+def _rename_label(folder: Path, name: str) -> None:
     folder.mkdir(exist_ok=True)
     old_names = os.listdir(folder)
     if old_names == [name]:

@@ -35,14 +35,14 @@ from dynamo.kernel.storage.disk.engine import TABLES, Job, PageRun, TouchedPages
 from dynamo.kernel.storage.disk.files import (
     DirectoryLock,
     bytes_free,
-    is_full,
-    remedy,
+    is_disk_full,
+    suggest_remedy,
 )
 from dynamo.kernel.storage.disk.lmdb_device import DeviceView, find_mapping
-from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, fitting_map_bytes, open_environment
-from dynamo.kernel.storage.disk.lmdb_pages import PAGE_HEAD, LmdbPages
+from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, choose_map_bytes, open_environment
+from dynamo.kernel.storage.disk.lmdb_pages import PAGE_HEADER_BYTES, LmdbPages
 from dynamo.kernel.storage.disk.lmdb_transaction import (
-    DAMAGE,
+    DAMAGE_ERRORS,
     InPlaceView,
     LmdbTransaction,
     LmdbView,
@@ -51,7 +51,7 @@ from dynamo.kernel.storage.disk.loaded_values import LoadedValues, evict_value, 
 from dynamo.kernel.storage.disk.path_checks import WatchedPath
 from dynamo.kernel.storage.disk.reserve import SpaceReserve
 from dynamo.kernel.storage.disk.sync_latency import SyncTimes
-from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing
+from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing_job
 from dynamo.runtime.atomic_file import sync_directory
 
 VIEW_COMMITS_MAX = 4096
@@ -60,10 +60,10 @@ VIEW_COMMITS_MAX = 4096
 AMPLE_BYTES = 1 << 30
 """Above this much free disk space, commits skip counting the file's free pages."""
 
-ROW_HEAD = 10
+ROW_HEADER_BYTES = 10
 """LMDB's overhead per row, in bytes."""
 
-VIEWS_WATCHED_MAX = 1024
+TRACKED_VIEWS_MAX = 1024
 """The number of tracked views that triggers a search for leaked ones."""
 
 
@@ -75,7 +75,7 @@ class LmdbEngine:
     """An `Engine` on LMDB.
 
     `map_bytes` is the map size, which is chosen automatically by default. Growing commits leave
-    `reserve_bytes` free for deletes, and `held_bytes` are preallocated in case another program
+    `reserve_bytes` free for deletes, and `preallocated_bytes` are preallocated in case another program
     fills the disk. `on_damage(reason)` is called from any thread if the file is corrupt.
     """
 
@@ -85,19 +85,19 @@ class LmdbEngine:
         *,
         map_bytes: int = 0,
         reserve_bytes: int = 64 << 20,
-        held_bytes: int = 0,
+        preallocated_bytes: int = 0,
         on_damage: Callable[[str], object] = lambda reason: None,
     ) -> None:
         self._path = os.fspath(path)
         self._reserve_bytes = reserve_bytes
         self._on_damage = on_damage
-        self.syncs = SyncTimes()
+        self.sync_times = SyncTimes()
         os.makedirs(self._path, exist_ok=True)
         self._lock = DirectoryLock(self._path)
         data_file = os.path.join(self._path, DATA_FILE)
-        self._reserve = SpaceReserve(data_file, held_bytes, reserve_bytes)
+        self._reserve = SpaceReserve(data_file, preallocated_bytes, reserve_bytes)
         try:
-            self._map_bytes = map_bytes or fitting_map_bytes(self._path)
+            self._map_bytes = map_bytes or choose_map_bytes(self._path)
             self._open()
             sync_directory(self._path)
             sync_directory(os.path.dirname(os.path.abspath(self._path)))
@@ -106,47 +106,47 @@ class LmdbEngine:
         except (lmdb.Error, OSError) as error:
             self._lock.close()
             raise _open_fault(self._path, error) from error
-        self._loaded = LoadedValues()
+        self._loaded_values = LoadedValues()
         # A file from another architecture may have a different page size.
         self._page_bytes: int = self._env.stat()["psize"]
-        self._has_usual_pages = self._page_bytes == mmap.PAGESIZE
-        self._number: int = self._env.info()["last_txnid"]
-        self.last_commit = self._number
+        self._has_native_pages = self._page_bytes == mmap.PAGESIZE
+        self._commit_number: int = self._env.info()["last_txnid"]
+        self.last_commit = self._commit_number
         """The number of the last commit that is known to be durable."""
         self._max_file_bytes = 0
         """The largest file size observed, used to detect truncation."""
         self._views: list[weakref.ref[LmdbView]] = []
         self._changes: ChangedRows | None = None
         self._closed = self._needs_reopen = False
-        self._used = self._file_bytes()
-        self._reserve.fill(self._used)
+        self._used_bytes = self._file_bytes()
+        self._reserve.replenish(self._used_bytes)
 
     def view(self) -> LmdbView:
-        return self._watched(self._begin(LmdbView))
+        return self._track_view(self._open_view(LmdbView))
 
     def view_in_place(self) -> LmdbView:
-        return self._watched(self._begin(InPlaceView, buffers=True))
+        return self._track_view(self._open_view(InPlaceView, buffers=True))
 
     def view_device(self, decayed_rows: list[tuple[str, bytes]]) -> View:
         if not self._mapping:
             return self.view()
         self._file.check()
-        cached_view = self._watched(self._begin(LmdbView, buffers=True))
+        cached_view = self._track_view(self._open_view(LmdbView, buffers=True))
         return DeviceView(cached_view, self._file.path, self._mapping, self._pages, decayed_rows)
 
-    def _watched(self, view: LmdbView) -> LmdbView:
+    def _track_view(self, view: LmdbView) -> LmdbView:
         self._views.append(weakref.ref(view))
-        if len(self._views) > VIEWS_WATCHED_MAX:
-            self._close_forgotten_views()
+        if len(self._views) > TRACKED_VIEWS_MAX:
+            self._close_leaked_views()
         return view
 
     def snapshot(self) -> LmdbView:
-        return self._begin(LmdbView)
+        return self._open_view(LmdbView)
 
     def track_changes(self, changes: ChangedRows | None) -> None:
         self._changes = changes
 
-    def _begin(self, view_class: type[LmdbView], buffers: bool = False) -> LmdbView:
+    def _open_view(self, view_class: type[LmdbView], buffers: bool = False) -> LmdbView:
         try:
             return view_class(
                 self._env.begin(buffers=buffers), self._dbs, self.last_commit, self._read_fault
@@ -155,48 +155,48 @@ class LmdbEngine:
             raise self._read_fault(error) from error
 
     def load(self, table: str, key: bytes) -> None:
-        with self._reading() as txn:
-            if (value := txn.get(key, db=self._dbs[table])) and self._has_usual_pages:
-                self._loaded.add(key, value)
+        with self._read_transaction() as txn:
+            if (value := txn.get(key, db=self._dbs[table])) and self._has_native_pages:
+                self._loaded_values.add(key, value)
 
     def touch_index(self, table: str, start: bytes, count: int) -> TouchedPages:
-        with self._reading() as txn:
-            return self._pages.touch_leaves(self._tree(txn, table), start, count)
+        with self._read_transaction() as txn:
+            return self._pages.touch_leaves(self._read_tree_header(txn, table), start, count)
 
-    def begin_read(self, table: str, key: bytes) -> int:
-        with self._reading() as txn:
-            return self._pages.begin_read(self._tree(txn, table), key)
+    def prefetch_value(self, table: str, key: bytes) -> int:
+        with self._read_transaction() as txn:
+            return self._pages.prefetch_value(self._read_tree_header(txn, table), key)
 
-    def has_read(self, token: int) -> bool:
+    def poll_prefetch(self, token: int) -> bool:
         return self._pages.touch(token)
 
     def evict_value(self, table: str, key: bytes) -> None:
-        with self._reading() as txn:
-            if (value := txn.get(key, db=self._dbs[table])) and self._has_usual_pages:
+        with self._read_transaction() as txn:
+            if (value := txn.get(key, db=self._dbs[table])) and self._has_native_pages:
                 evict_value(value)
 
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:
-        return self._loaded.has(key, size)
+        return self._loaded_values.has(key, size)
 
     def count(self, table: str) -> int:
-        with self._reading() as txn:
+        with self._read_transaction() as txn:
             return int(txn.stat(self._dbs[table])["entries"])
 
-    def pages(self, table: str) -> int:
-        with self._reading() as txn:
+    def count_pages(self, table: str) -> int:
+        with self._read_transaction() as txn:
             return int(txn.stat(self._dbs[table])["leaf_pages"])
 
-    def next_pages(self, table: str, start: bytes, count: int) -> PageRun:
+    def measure_pages(self, table: str, start: bytes, count: int) -> PageRun:
         pages = 0
         used_bytes = 0
         last_page = 0
         stop = b""
-        usable_bytes = self._page_bytes - PAGE_HEAD
+        usable_bytes = self._page_bytes - PAGE_HEADER_BYTES
         # A longer row has only its key and a page number in the pages of its table.
         row_bytes_max = usable_bytes // 2 - 4
-        with self._reading() as txn:
+        with self._read_transaction() as txn:
             cursor = txn.cursor(self._dbs[table])
-            if not (self._has_usual_pages and cursor.set_range(start)):
+            if not (self._has_native_pages and cursor.set_range(start)):
                 return PageRun(b"", 1.0)
             for key, value in cursor.iternext():
                 page = page_of(key)
@@ -206,20 +206,20 @@ class LmdbEngine:
                         break
                     pages = pages + 1
                     last_page = page
-                size = ROW_HEAD + len(key) + len(value)
-                used_bytes += size if size <= row_bytes_max else ROW_HEAD + len(key) + 8
+                size = ROW_HEADER_BYTES + len(key) + len(value)
+                used_bytes += size if size <= row_bytes_max else ROW_HEADER_BYTES + len(key) + 8
         return PageRun(stop, used_bytes / (pages * usable_bytes))
 
     def commit(self, jobs: Sequence[Job]) -> list[Any]:
         if self._closed:
             raise StorageFault("The store is closed.")
-        return commit_jobs(jobs, self._attempt)
+        return commit_jobs(jobs, self._attempt_commit)
 
-    def number(self) -> int:
-        return self._number
+    def commit_number(self) -> int:
+        return self._commit_number
 
     def bytes_used(self) -> int:
-        return self._used
+        return self._used_bytes
 
     def check(self) -> None:
         """Raise `StorageFault` if the data file was moved, replaced or truncated."""
@@ -227,7 +227,7 @@ class LmdbEngine:
         self._max_file_bytes = size = self._file.check().st_size
         if size < max_size:
             self._max_file_bytes = max_size
-            raise self._damage(f"it has shrunk from {max_size} to {size} bytes")
+            raise self._report_damage(f"it has shrunk from {max_size} to {size} bytes")
 
     def maintain(self) -> None:
         """Reopen the store after an error, and replenish the reserve. Call between commits.
@@ -238,10 +238,10 @@ class LmdbEngine:
             return
         try:
             self._reopen()
-            self._reserve.fill(self._used)
+            self._reserve.replenish(self._used_bytes)
             with self._env.begin() as txn:
                 if self._is_map_full() and self._available_bytes(txn) < 1 << 20:
-                    raise self._full()
+                    raise self._full_error()
         except (lmdb.Error, OSError) as error:
             raise self._write_fault(error) from error
 
@@ -268,7 +268,7 @@ class LmdbEngine:
             except (lmdb.Error, OSError) as error:
                 if env is not None:
                     env.close()
-                if not (is_full(_code(error)) and self._reserve.release()):
+                if not (is_disk_full(_errno_of(error)) and self._reserve.release()):
                     raise
 
     def _reopen(self) -> None:
@@ -281,11 +281,11 @@ class LmdbEngine:
         if self._env.info()["last_txnid"] != self.last_commit:
             self._env.close()
             # The node's in-memory state no longer matches the store.
-            raise self._damage("it contains a commit that was reported as failed")
+            raise self._report_damage("it contains a commit that was reported as failed")
         self._needs_reopen = False
 
     @contextmanager
-    def _reading(self) -> Iterator[Any]:
+    def _read_transaction(self) -> Iterator[Any]:
         """Open a zero-copy read transaction, and translate its errors."""
         try:
             with self._env.begin(buffers=True) as txn:
@@ -293,23 +293,23 @@ class LmdbEngine:
         except lmdb.Error as error:
             raise self._read_fault(error) from error
 
-    def _tree(self, txn: Any, table: str) -> bytes:
+    def _read_tree_header(self, txn: Any, table: str) -> bytes:
         """Return a table's B-tree header for `LmdbPages`, or b"" if it is empty or unsupported."""
         tree = bytes(txn.get(table.encode(), b""))
-        return tree if self._has_usual_pages and any(tree[8:32]) else b""
+        return tree if self._has_native_pages and any(tree[8:32]) else b""
 
-    def _attempt(self, jobs: Sequence[Job]) -> list[Any]:
+    def _attempt_commit(self, jobs: Sequence[Job]) -> list[Any]:
         """Commit the jobs. If all of them free space, they may use the reserve."""
-        is_growing = not all(map(is_freeing, jobs))
+        is_growing = not all(map(is_freeing_job, jobs))
         while True:
             try:
-                return self._write(jobs, is_growing)
+                return self._run_and_commit(jobs, is_growing)
             except StorageFull:
                 may_use_reserve = not (is_growing or self._needs_reopen or self._is_map_full())
                 if not (may_use_reserve and self._reserve.release()):
                     raise
 
-    def _write(self, jobs: Sequence[Job], is_growing: bool) -> list[Any]:
+    def _run_and_commit(self, jobs: Sequence[Job], is_growing: bool) -> list[Any]:
         txn: Any = None
         try:
             self.check()
@@ -317,20 +317,20 @@ class LmdbEngine:
             txn = self._env.begin(write=True)
             available_bytes = self._available_bytes(txn) if is_growing else 0
             if available_bytes < 0:
-                raise self._full()
+                raise self._full_error()
             transaction = LmdbTransaction(txn, self._dbs, self._read_fault)
             outcomes = [transaction.run(job, self._changes) for job in jobs]
-            if transaction.changed:
-                if is_growing and available_bytes < _growth(transaction, self._page_bytes):
-                    raise self._full()
+            if transaction.has_changes:
+                if is_growing and available_bytes < _estimate_growth(transaction, self._page_bytes):
+                    raise self._full_error()
                 # Set the number before a view can show the commit. If the commit fails, the number
                 # is too high, which does no harm.
-                self._number = txn.id()
+                self._commit_number = txn.id()
                 ending_txn, txn = txn, None  # A failed commit also ends the transaction.
-                self.syncs.measure(ending_txn.commit)
+                self.sync_times.measure(ending_txn.commit)
                 used_bytes = self._file_bytes()
-                self.last_commit = self._number
-                self._used = used_bytes
+                self.last_commit = self._commit_number
+                self._used_bytes = used_bytes
             return outcomes
         except (lmdb.Error, OSError) as error:
             failure = error
@@ -355,8 +355,10 @@ class LmdbEngine:
         Free pages inside the file also count as reserve, since the file never shrinks. Counting
         them reads every table's statistics, so it only happens on a nearly full disk.
         """
-        self._reserve.follow(self._used)
-        free_bytes = min(bytes_free(self._path), self._map_bytes - self._used) - self._reserve_bytes
+        self._reserve.extend_allocation(self._used_bytes)
+        free_bytes = (
+            min(bytes_free(self._path), self._map_bytes - self._used_bytes) - self._reserve_bytes
+        )
         if free_bytes >= AMPLE_BYTES:
             return free_bytes
         return max(free_bytes, self._spare_bytes(txn) - self._reserve_bytes)
@@ -368,7 +370,7 @@ class LmdbEngine:
             self._path
         )
 
-    def _full(self) -> StorageFull:
+    def _full_error(self) -> StorageFull:
         if not self._is_map_full():
             return StorageFull()
         return AddressSpaceExhausted(
@@ -382,7 +384,7 @@ class LmdbEngine:
         used_pages: int = sum(
             stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats
         )
-        return self._used - used_pages * self._page_bytes
+        return self._used_bytes - used_pages * self._page_bytes
 
     def _file_bytes(self) -> int:
         """Return the high-water mark of the memory map, in bytes."""
@@ -391,52 +393,52 @@ class LmdbEngine:
 
     def _write_fault(self, error: Exception) -> StorageFault:
         """Translate a commit error. LMDB reports a short write on a full disk as EIO."""
-        code = _code(error)
-        if isinstance(error, DAMAGE):
-            return self._damage(str(error))
+        code = _errno_of(error)
+        if isinstance(error, DAMAGE_ERRORS):
+            return self._report_damage(str(error))
         with suppress(OSError):
             is_eio = isinstance(error, lmdb.Error) and code == errno.EIO
             is_cut_short = is_eio and bytes_free(self._path) < max(self._reserve_bytes, 1 << 20)
-            if isinstance(error, lmdb.MapFullError) or is_full(code) or is_cut_short:
-                return self._full()
+            if isinstance(error, lmdb.MapFullError) or is_disk_full(code) or is_cut_short:
+                return self._full_error()
         return StorageFault(f"The store cannot be written: {error}.")
 
     def _read_fault(self, error: lmdb.Error) -> StorageFault:
-        if isinstance(error, DAMAGE):
-            return self._damage(str(error))
+        if isinstance(error, DAMAGE_ERRORS):
+            return self._report_damage(str(error))
         return StorageFault(f"The store cannot be read: {error}.")
 
-    def _damage(self, reason: str) -> Corrupt:
+    def _report_damage(self, reason: str) -> Corrupt:
         """Notify `on_damage` of corruption, and return the exception to raise."""
         self._on_damage(reason)
         return Corrupt(f"{self._file.path} is damaged: {reason}")
 
-    def _close_forgotten_views(self) -> None:
+    def _close_leaked_views(self) -> None:
         """Close this thread's leaked views, and stop tracking garbage-collected ones."""
         open_views = []
         for view in filter(None, [view_ref() for view_ref in self._views]):
-            age_commits = self.last_commit - view.born
-            if age_commits > VIEW_COMMITS_MAX and view.thread == threading.get_ident():
+            age_commits = self.last_commit - view.opened_commit
+            if age_commits > VIEW_COMMITS_MAX and view.thread_id == threading.get_ident():
                 view.close()
             else:
                 open_views.append(weakref.ref(view))
         self._views = open_views
 
 
-def _growth(transaction: LmdbTransaction, page_bytes: int) -> int:
+def _estimate_growth(transaction: LmdbTransaction, page_bytes: int) -> int:
     """Return an upper estimate of a commit's growth: its bytes, plus two pages per put."""
     return transaction.put_bytes + 2 * page_bytes * (transaction.puts + 8)
 
 
 def _open_fault(path: str, error: Exception) -> StorageFault:
-    code = _code(error)
-    if is_full(code):
+    code = _errno_of(error)
+    if is_disk_full(code):
         return StorageFull(
             f"The store in {path} cannot be opened: its disk is full. Free up space."
         )
-    if isinstance(error, DAMAGE):
+    if isinstance(error, DAMAGE_ERRORS):
         return Corrupt(f"The store in {path} is corrupt: {error}.")
-    advice = remedy(code).capitalize()
+    advice = suggest_remedy(code).capitalize()
     if isinstance(error, lmdb.VersionMismatchError):
         advice = "Open it with the release and on the architecture that wrote it"
     elif code == errno.ENOMEM:
@@ -445,5 +447,5 @@ def _open_fault(path: str, error: Exception) -> StorageFault:
     return StorageFault(f"The store in {path} cannot be opened ({reason}). {advice}.")
 
 
-def _code(error: Exception) -> int | None:
+def _errno_of(error: Exception) -> int | None:
     return error.errno if isinstance(error, OSError) else getattr(error, "code", None)

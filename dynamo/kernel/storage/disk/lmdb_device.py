@@ -10,7 +10,7 @@ from typing import Any
 import attrs
 
 from dynamo.errors import Corrupt, StorageFault
-from dynamo.kernel.storage.disk.files import BAD_SECTOR, BLOCK_BYTES, drop_cache, read_device
+from dynamo.kernel.storage.disk.files import BAD_SECTOR_ERRNOS, BLOCK_BYTES, drop_cache, read_device
 from dynamo.kernel.storage.disk.lmdb_pages import LmdbPages
 from dynamo.kernel.storage.disk.lmdb_transaction import LmdbView
 from dynamo.kernel.storage.disk.loaded_values import address_of, unmap_pages
@@ -32,41 +32,41 @@ def find_mapping(data: memoryview) -> range:
 
 @attrs.define(eq=False, slots=False)
 class DeviceView:
-    """Implements `Engine.view_device`. `cached` returns buffers in `mapping`, a map of `path`."""
+    """Implements `Engine.view_device`. `cached_view` returns buffers in `mapping`, a map of `path`."""
 
-    cached: LmdbView
+    cached_view: LmdbView
     path: str
     mapping: range
     pages: LmdbPages
-    decayed: list[tuple[str, bytes]]
+    decayed_rows: list[tuple[str, bytes]]
 
     def __attrs_post_init__(self) -> None:
         self._read_blocks = lru_cache(16)(partial(read_device, self.path))
 
     def get(self, table: str, key: bytes) -> bytes | None:
-        if self.cached.get(table, key) is None:  # A misread key appears as a neighbor.
-            for neighbor in self.cached.neighbors(table, key):
-                self._compare(table, *neighbor)
+        if self.cached_view.get(table, key) is None:  # A misread key appears as a neighbor.
+            for neighbor in self.cached_view.neighbors(table, key):
+                self._verify_row(table, *neighbor)
         row, value = next(self.scan(table, key, key + b"\x00"), (None, None))
         return value if row == key else None
 
     def scan(
         self, table: str, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        for key, value in self.cached.scan(table, start):
+        for key, value in self.cached_view.scan(table, start):
             if stop is not None and bytes(key) >= stop:
                 return
-            yield self._compare(table, key, value)
+            yield self._verify_row(table, key, value)
 
     def keys(self, table: str, start: bytes) -> Iterator[bytes]:
-        return map(bytes, self.cached.keys(table, start))
+        return map(bytes, self.cached_view.keys(table, start))
 
-    def _compare(self, table: str, key: Any, value: Any) -> tuple[bytes, bytes]:
+    def _verify_row(self, table: str, key: Any, value: Any) -> tuple[bytes, bytes]:
         device_value = self._read(value) if value else b""
         if value and (device_value != bytes(value) or self._read(key) != key):
             try:
                 RowSeal(table, (bytes(value[:1]),)).unseal(bytes(key), bytes(value))
-                self.decayed.append((table, bytes(key)))
+                self.decayed_rows.append((table, bytes(key)))
             except Corrupt:
                 self._evict(key)
                 self._evict(value)
@@ -77,7 +77,7 @@ class DeviceView:
         try:
             return self._read_blocks(start, stop)[offset : offset + len(data)]
         except OSError as error:
-            if error.errno in BAD_SECTOR:
+            if error.errno in BAD_SECTOR_ERRNOS:
                 return bytes(len(data))
             raise StorageFault(f"The store cannot be read: {error.strerror}.") from error
 

@@ -34,7 +34,7 @@ GROWTH_BYTES = 128 << 20
 """Minimum map size beyond the end of the file, so that deletes always work."""
 
 
-def fitting_map_bytes(folder: str) -> int:
+def choose_map_bytes(folder: str) -> int:
     """Return a map size that covers the whole disk, if the address space allows it."""
     size = max(MAP_BYTES, disk_space(folder).size) * MAP_SHARE
     while size > mmap.PAGESIZE and not _can_map(size):
@@ -53,15 +53,15 @@ def open_environment(folder: str, map_bytes: int) -> Any:
     try:
         tmpfs_directory = tempfile.TemporaryDirectory(prefix="dynamo-", dir=MEMORY_FOLDER)
     except OSError:
-        return _open(folder, map_bytes)
+        return _open_lmdb(folder, map_bytes)
     # LMDB expects both files in one directory, which can be removed once they are open.
     with tmpfs_directory as tmpfs_folder:
         os.symlink(data_file, os.path.join(tmpfs_folder, DATA_FILE))
         is_usable = _make_lock_file(os.path.join(tmpfs_folder, LOCK_FILE))
-        return _open(tmpfs_folder if is_usable else folder, map_bytes)
+        return _open_lmdb(tmpfs_folder if is_usable else folder, map_bytes)
 
 
-def _open(folder: str, map_bytes: int) -> Any:
+def _open_lmdb(folder: str, map_bytes: int) -> Any:
     return lmdb.open(
         folder,
         map_size=map_bytes,

@@ -24,33 +24,33 @@ from dynamo.kernel.storage.disk.engine import TouchedPages
 PAGE_BYTES = mmap.PAGESIZE
 """The size of the system's pages, which LMDB also uses for a new file."""
 
-PAGE_HEAD = 16
+PAGE_HEADER_BYTES = 16
 """The size of a page header. It is followed by the 2-byte offsets of the page's nodes."""
 
-NODE_HEAD = 8
+NODE_HEADER_BYTES = 8
 """The size of a node header, which precedes the key."""
 
-IS_LONG = 1
+IS_OVERFLOW = 1
 """The node flag for a value in overflow pages. The node stores the first page number."""
 
-TREE = struct.Struct("=IHHQQQQQ")
+TREE_HEADER = struct.Struct("=IHHQQQQQ")
 """A table's B-tree header (`MDB_db`). Field 3 is the depth, and the last is the root page."""
 
-_UNUSABLE = (IndexError, TypeError, ValueError, OverflowError, OSError)
+_IGNORED_ERRORS = (IndexError, TypeError, ValueError, OverflowError, OSError)
 """Errors from a corrupt page or a failed mmap. They are ignored: LMDB's own read reports them."""
 
 _RWF_NOWAIT = 8
 """The `preadv2` flag for non-blocking reads. Python builds from conda-forge and uv lack it."""
 
 
-class _Part(ctypes.Structure):
+class _IoVec(ctypes.Structure):
     """A `struct iovec`."""
 
     _fields_ = (("start", ctypes.c_void_p), ("size", ctypes.c_size_t))
 
 
-_system = ctypes.CDLL(None, use_errno=True)
-_preadv2 = getattr(_system, "preadv64v2", None) or getattr(_system, "preadv2", None)
+_libc = ctypes.CDLL(None, use_errno=True)
+_preadv2 = getattr(_libc, "preadv64v2", None) or getattr(_libc, "preadv2", None)
 if _preadv2 is not None:
     _preadv2.argtypes = (ctypes.c_int, ctypes.c_void_p, ctypes.c_int, ctypes.c_int64, ctypes.c_int)
     _preadv2.restype = ctypes.c_ssize_t
@@ -68,7 +68,7 @@ def read_nowait(fd: int, buffer: bytearray, offset: int) -> int:
     assert _preadv2 is not None
     if offset >> 63:
         raise OverflowError(offset)
-    iovec = _Part(ctypes.addressof(ctypes.c_char.from_buffer(buffer)), len(buffer))
+    iovec = _IoVec(ctypes.addressof(ctypes.c_char.from_buffer(buffer)), len(buffer))
     count: int = _preadv2(fd, ctypes.byref(iovec), 1, offset, _RWF_NOWAIT)
     if count < 0:
         raise OSError(code := ctypes.get_errno(), os.strerror(code))
@@ -85,7 +85,7 @@ class LmdbPages:
         # Keep the file open, because the path may be replaced later.
         self._file = open(path, "rb")  # noqa: SIM115
         self._can_touch = CAN_READ_NOWAIT and sys.byteorder == "little"
-        self._byte = bytearray(1)
+        self._byte_buffer = bytearray(1)
         self._map: mmap.mmap | None = None
         self._shorts = memoryview(b"").cast("H")
         """The memory map as 16-bit integers."""
@@ -107,7 +107,7 @@ class LmdbPages:
         Return True if they are cached. Otherwise prefetch the first missing page.
         """
         if self._can_touch:
-            buffer = self._byte if size == 1 else bytearray(size)
+            buffer = self._byte_buffer if size == 1 else bytearray(size)
             try:
                 return read_nowait(self._file.fileno(), buffer, page_number * PAGE_BYTES) == size
             except BlockingIOError:
@@ -122,14 +122,14 @@ class LmdbPages:
         """Call `touch` for up to `count` leaf pages, starting at row `start`."""
         if not (tree and self._can_touch):
             return TouchedPages(b"", 0, 0)
-        _, _, depth, _, _, _, _, page = TREE.unpack(tree)
+        _, _, depth, _, _, _, _, page = TREE_HEADER.unpack(tree)
         stop = b""
         page_numbers = [page] if depth == 1 else []
         for level in range(depth - 1, 0, -1):
             try:
                 offset = page * PAGE_BYTES
-                keys, children = _parse_branch(self._mapped(page)[offset : offset + PAGE_BYTES])
-            except _UNUSABLE:
+                keys, children = _parse_branch(self._map_page(page)[offset : offset + PAGE_BYTES])
+            except _IGNORED_ERRORS:
                 keys = []
             if not keys:
                 return TouchedPages(b"", 0, 0)
@@ -144,13 +144,15 @@ class LmdbPages:
             self.touch(page_number)  # A second access moves the page to Linux's active list.
         return TouchedPages(stop, len(page_numbers), len(page_numbers) - len(cached_pages))
 
-    def begin_read(self, tree: bytes, key: bytes) -> int:
+    def prefetch_value(self, tree: bytes, key: bytes) -> int:
         """Prefetch a value's overflow pages. Return the last page number, or 0 if unneeded."""
         try:
-            page_number, size = self._find_long(tree, key) if tree and self._can_touch else (0, 0)
-        except _UNUSABLE:
+            page_number, size = (
+                self._find_overflow(tree, key) if tree and self._can_touch else (0, 0)
+            )
+        except _IGNORED_ERRORS:
             return 0
-        size += PAGE_HEAD
+        size += PAGE_HEADER_BYTES
         if not page_number:
             return 0
         if size <= PAGE_BYTES:  # Fast path for the common case.
@@ -162,11 +164,11 @@ class LmdbPages:
 
     def _prefetch(self, offset: int, size: int) -> None:
         """Prefetch a byte range of the file."""
-        with suppress(*_UNUSABLE):
-            file_map = self._mapped(offset // PAGE_BYTES)
+        with suppress(*_IGNORED_ERRORS):
+            file_map = self._map_page(offset // PAGE_BYTES)
             file_map.madvise(mmap.MADV_WILLNEED, offset, min(size, len(file_map) - offset))
 
-    def _mapped(self, page_number: int) -> mmap.mmap:
+    def _map_page(self, page_number: int) -> mmap.mmap:
         """Return a map of the file that contains this page."""
         file_map = self._map
         if file_map is None or page_number * PAGE_BYTES >= len(file_map):
@@ -176,22 +178,22 @@ class LmdbPages:
             self._map = file_map
         return file_map
 
-    def _find_long(self, tree: bytes, key: bytes) -> tuple[int, int]:
+    def _find_overflow(self, tree: bytes, key: bytes) -> tuple[int, int]:
         """Return the first overflow page and the size of a value, or (0, 0) if it has none."""
-        _, _, depth, _, _, _, _, page_number = TREE.unpack(tree)
+        _, _, depth, _, _, _, _, page_number = TREE_HEADER.unpack(tree)
         node = end = 0
         while depth:
             depth -= 1
-            file_map = self._mapped(page_number)
+            file_map = self._map_page(page_number)
             shorts = self._shorts
             base = page_number * PAGE_BYTES
-            offsets = (base + PAGE_HEAD) // 2
+            offsets = (base + PAGE_HEADER_BYTES) // 2
             # The first key of a branch counts as lower than all others. LMDB leaves it empty.
             low = min(depth, 1)
-            high = (shorts[base // 2 + 6] - PAGE_HEAD) // 2
+            high = (shorts[base // 2 + 6] - PAGE_HEADER_BYTES) // 2
             while low < high:
                 middle = (low + high) // 2
-                start = base + shorts[offsets + middle] + NODE_HEAD
+                start = base + shorts[offsets + middle] + NODE_HEADER_BYTES
                 if file_map[start : start + shorts[start // 2 - 1]] <= key:
                     low = middle + 1
                 else:
@@ -199,9 +201,12 @@ class LmdbPages:
             if not low:
                 return 0, 0
             node = base + shorts[offsets + low - 1]
-            end = node + NODE_HEAD + shorts[node // 2 + 3]
+            end = node + NODE_HEADER_BYTES + shorts[node // 2 + 3]
             page_number = int.from_bytes(file_map[node : node + 6], "little")
-        if file_map[node + NODE_HEAD : end] != key or not shorts[node // 2 + 2] & IS_LONG:
+        if (
+            file_map[node + NODE_HEADER_BYTES : end] != key
+            or not shorts[node // 2 + 2] & IS_OVERFLOW
+        ):
             return 0, 0
         size = int.from_bytes(file_map[node : node + 4], "little")
         return int.from_bytes(file_map[end : end + 8], "little"), size
@@ -213,8 +218,8 @@ def _parse_branch(page: bytes) -> tuple[list[bytes], list[int]]:
     shorts = memoryview(page).cast("H")
     keys = []
     children = []
-    for node in shorts[PAGE_HEAD // 2 : shorts[6] // 2]:
-        key_start = node + NODE_HEAD
+    for node in shorts[PAGE_HEADER_BYTES // 2 : shorts[6] // 2]:
+        key_start = node + NODE_HEADER_BYTES
         keys.append(page[key_start : key_start + shorts[node // 2 + 3]])
         children.append(int.from_bytes(page[node : node + 6], "little"))
     return keys, children

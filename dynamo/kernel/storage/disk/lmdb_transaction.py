@@ -15,7 +15,7 @@ import lmdb
 from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.transaction import JournaledTransaction
 
-DAMAGE = (
+DAMAGE_ERRORS = (
     lmdb.CorruptedError,
     lmdb.PageNotFoundError,
     lmdb.InvalidError,
@@ -39,7 +39,7 @@ class _LmdbReads:
         super().__init__()
         self._txn = txn
         self._dbs = dbs
-        self._fault = read_fault
+        self._read_fault = read_fault
 
     def get(self, table: str, key: bytes) -> bytes | None:
         try:
@@ -48,7 +48,7 @@ class _LmdbReads:
         except lmdb.BadValsizeError:
             return None  # The key is empty or too long, so it cannot have been stored.
         except lmdb.Error as error:
-            raise self._fault(error) from error
+            raise self._read_fault(error) from error
 
 
 class LmdbView(_LmdbReads):
@@ -58,9 +58,9 @@ class LmdbView(_LmdbReads):
         self, txn: Any, dbs: dict[str, Any], opened_commit: int, read_fault: ReadFault
     ) -> None:
         super().__init__(txn, dbs, read_fault)
-        self.born = opened_commit
+        self.opened_commit = opened_commit
         """The number of the last commit when the view was opened."""
-        self.thread = threading.get_ident()
+        self.thread_id = threading.get_ident()
 
     def scan(
         self, table: str, start: bytes, stop: bytes | None = None
@@ -74,7 +74,7 @@ class LmdbView(_LmdbReads):
                     return
                 yield row
         except lmdb.Error as error:
-            raise self._fault(error) from error
+            raise self._read_fault(error) from error
 
     def keys(self, table: str, start: bytes) -> Iterator[bytes]:
         """Yield the keys from `start`. LMDB still touches the first page of each large value."""
@@ -83,7 +83,7 @@ class LmdbView(_LmdbReads):
             if cursor.set_range(start):
                 yield from cursor.iternext(values=False)
         except lmdb.Error as error:
-            raise self._fault(error) from error
+            raise self._read_fault(error) from error
 
     def neighbors(self, table: str, key: bytes) -> list[tuple[bytes, bytes]]:
         """Return the rows on both sides of an absent key."""
@@ -92,7 +92,7 @@ class LmdbView(_LmdbReads):
             rows = [cursor.item()] if cursor.set_range(key) else []
             return [*rows, cursor.item()] if (cursor.prev() if rows else cursor.last()) else rows
         except lmdb.Error as error:
-            raise self._fault(error) from error
+            raise self._read_fault(error) from error
 
     def close(self) -> None:
         self._txn.abort()
@@ -116,7 +116,7 @@ class InPlaceView(LmdbView):
                     return
                 yield key, value if len(value) > COPIED_BYTES_MAX else value.tobytes()
         except lmdb.Error as error:
-            raise self._fault(error) from error
+            raise self._read_fault(error) from error
 
     def keys(self, table: str, start: bytes) -> Iterator[bytes]:
         return map(bytes, super().keys(table, start))
@@ -142,7 +142,7 @@ class LmdbTransaction(_LmdbReads, JournaledTransaction):
                 if has_row and cursor.key() == key:
                     has_row = cursor.next()
         except lmdb.Error as error:
-            raise self._fault(error) from error
+            raise self._read_fault(error) from error
 
     def _replace(self, table: str, key: bytes, value: bytes | None) -> bytes | None:
         try:
@@ -153,5 +153,5 @@ class LmdbTransaction(_LmdbReads, JournaledTransaction):
                 old_value = self._txn.replace(key, value, db=self._dbs[table])
             return old_value
         except lmdb.Error as error:
-            self.broken = error
+            self.engine_error = error
             raise

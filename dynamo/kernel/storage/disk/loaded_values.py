@@ -17,7 +17,7 @@ PAGES_MAX = 32
 SLOTS = 1 << 17
 """The capacity of the address cache, which takes 1 MiB."""
 
-_IN_PAGE = mmap.PAGESIZE - 1
+_PAGE_OFFSET_MASK = mmap.PAGESIZE - 1
 
 
 class _Buffer(ctypes.Structure):
@@ -37,13 +37,13 @@ _release_buffer.argtypes = (ctypes.POINTER(_Buffer),)
 _release_buffer.restype = None
 
 # `PyDLL` holds the GIL, because releasing it would cost more than these calls.
-_system = ctypes.PyDLL(None)
-_mincore = getattr(_system, "mincore", None)
+_libc = ctypes.PyDLL(None)
+_mincore = getattr(_libc, "mincore", None)
 if _mincore is not None:
     _mincore.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p)
 
 _MADV_PAGEOUT = 21
-_madvise = _system.madvise
+_madvise = _libc.madvise
 _madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
 
 
@@ -57,7 +57,7 @@ def address_of(data: memoryview) -> int:
 
 def page_of(data: memoryview) -> int:
     """Return the address of the page in which `data` begins."""
-    return address_of(data) & ~_IN_PAGE
+    return address_of(data) & ~_PAGE_OFFSET_MASK
 
 
 def unmap_pages(addresses: range) -> None:
@@ -76,20 +76,25 @@ class LoadedValues:
     def __init__(self) -> None:
         self._slots = array("Q", bytes(8 * SLOTS))
         """Each slot holds a page address, with part of the key's hash in its low bits."""
-        self._found = ctypes.create_string_buffer(PAGES_MAX)
+        self._residency = ctypes.create_string_buffer(PAGES_MAX)
 
     def add(self, key: bytes, value: memoryview) -> None:
         """Cache the address of a value that was just read. Thread-safe."""
         key_hash = hash(key)
-        self._slots[key_hash % SLOTS] = page_of(value) | (key_hash // SLOTS & _IN_PAGE)
+        self._slots[key_hash % SLOTS] = page_of(value) | (key_hash // SLOTS & _PAGE_OFFSET_MASK)
 
     def has(self, key: bytes, size: int) -> bool:
         """Return True if the key's value is known to be resident. Reactor thread only."""
         key_hash = hash(key)
         slot = self._slots[key_hash % SLOTS]
         pages = -(-size // mmap.PAGESIZE)
-        if not slot or (slot ^ key_hash // SLOTS) & _IN_PAGE or pages > PAGES_MAX or not _mincore:
+        if (
+            not slot
+            or (slot ^ key_hash // SLOTS) & _PAGE_OFFSET_MASK
+            or pages > PAGES_MAX
+            or not _mincore
+        ):
             return False
-        if _mincore(slot & ~_IN_PAGE, pages * mmap.PAGESIZE, self._found):
+        if _mincore(slot & ~_PAGE_OFFSET_MASK, pages * mmap.PAGESIZE, self._residency):
             return False  # The store is closed.
-        return all(page & 1 for page in self._found.raw[:pages])
+        return all(page & 1 for page in self._residency.raw[:pages])

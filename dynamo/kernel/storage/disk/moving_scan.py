@@ -21,13 +21,13 @@ class MovingScan:
 
     def __init__(self, tables: Sequence[str]) -> None:
         self._tables = tables
-        self._last = 0, b""
+        self._position = 0, b""
         """The table index and the key of the last row that was passed."""
 
     def corrections(self, view: View, changes: ChangedRows) -> Iterator[SignedRow]:
         """Yield what turns the passed rows of the previous snapshot into those of `view`."""
         for (table, key), old_value in changes.old_values.items():
-            if (self._tables.index(table), key) <= self._last:
+            if (self._tables.index(table), key) <= self._position:
                 if old_value is not None:
                     yield table, key, old_value, -1
                 if (new_value := view.get(table, key)) is not None:
@@ -35,9 +35,9 @@ class MovingScan:
 
     def next_rows(self, view: View) -> Iterator[SignedRow]:
         """Yield the remaining rows. The caller may stop after any of them."""
-        position = self._last
+        position = self._position
         for index, table in list(enumerate(self._tables))[position[0] :]:
             for key, value in view.scan(table, position[1] if index == position[0] else b""):
                 if (index, key) > position:
-                    self._last = index, key
+                    self._position = index, key
                     yield table, key, value, 1

@@ -19,9 +19,9 @@ from typing import TypeVar
 
 from twisted.internet.defer import Deferred
 
-from dynamo.runtime.worker_threads import Run
+from dynamo.runtime.worker_threads import Executor
 
-NOTED_S = 50e-6
+CACHE_HIT_MAX_S = 50e-6
 """Reads faster than this are assumed to have hit the page cache."""
 
 SLOW_S = 3e-3
@@ -30,17 +30,17 @@ SLOW_S = 3e-3
 FAST_S = 1e-3
 """The mean page fault latency below which a disk counts as fast again."""
 
-WEIGHT = 1 / 32
+LATENCY_WEIGHT = 1 / 32
 """The weight of a new sample in the moving average of latency."""
 
-LONG_S = 20e-3
+STALL_S = 20e-3
 """One page fault this long keeps a slow disk classified as slow for `QUIET_S`, because throttled
 disks alternate between bursts and stalls."""
 
 CHECK_EVERY = 4
 """Every n-th `load` with a page fault repeats its read to measure the overhead."""
 
-COLD = 0.01
+COLD_MISS_RATE = 0.01
 """The cache miss rate of records above which the index counts as cold."""
 
 INDEX_WEIGHT = 1 / 32
@@ -49,15 +49,15 @@ INDEX_WEIGHT = 1 / 32
 QUIET_S = 10.0
 """Seconds without a slow read after which the reactor reads directly again."""
 
-LOOKS_EACH = 20
-LOOKS_MAX = 1000
+PREFETCHES_PER_MISS = 20
+PREFETCH_BUDGET_MAX = 1000
 """The maximum number of consecutive prefetches that find their data already cached. Each cache miss
-allows `LOOKS_EACH` more."""
+allows `PREFETCHES_PER_MISS` more."""
 
 T = TypeVar("T")
 
 
-def pages_read() -> int:
+def count_page_faults() -> int:
     """Return the number of major page faults of the calling thread."""
     # Fall back to the process's count where there is none per thread.
     scope = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
@@ -72,30 +72,30 @@ class Preloader:
 
     def __init__(
         self,
-        run: Run,
+        run: Executor,
         seconds: Callable[[], float] = time.perf_counter,
-        pages: Callable[[], int] = pages_read,
+        count_faults: Callable[[], int] = count_page_faults,
     ) -> None:
         self.run = run
         """Runs a blocking call in a reader thread, without measuring it."""
 
         self.seconds = seconds
-        self._pages = pages
-        self._known = threading.local()
-        self._new_pages()
-        self._mean = 0.0
+        self._count_faults = count_faults
+        self._thread_state = threading.local()
+        self._take_new_faults()
+        self._mean_latency_s = 0.0
         """The moving average of page fault latency, in seconds."""
-        self._loads = 0
+        self._faulted_loads = 0
         """The number of `load` calls that had a page fault."""
         self._slow_until = 0.0
-        self._long_until = 0.0
+        self._stalled_until = 0.0
         self.reads_until = 0.0
         """The time after which the working set counts as cached, unless another miss occurs."""
 
-        self.looks_left = LOOKS_MAX
+        self.prefetch_budget = PREFETCH_BUDGET_MAX
         """How many more prefetches may find their data cached before prefetching stops."""
 
-        self._cold = 1.0
+        self._miss_rate = 1.0
         """The recent cache miss rate of record reads."""
 
     @property
@@ -104,14 +104,14 @@ class Preloader:
         return self._slow_until > 0 and self.seconds() < self._slow_until
 
     @property
-    def is_disk_read(self) -> bool:
+    def has_recent_miss(self) -> bool:
         """True if a read has recently missed the page cache."""
         return self.seconds() < self.reads_until
 
     @property
     def is_index_cold(self) -> bool:
         """True while record reads often miss the page cache, as they do after startup."""
-        return self._cold > COLD
+        return self._miss_rate > COLD_MISS_RATE
 
     def call(self, read: Callable[[], T]) -> Deferred[T]:
         """Run `read` in a reader thread, and return its result."""
@@ -119,7 +119,7 @@ class Preloader:
         def timed_read() -> T:
             started_at = self.seconds()
             result = read()
-            elapsed_s, faults = self._waited(started_at)
+            elapsed_s, faults = self._measure_read(started_at)
             # Shorter times are inconclusive, because they include waiting for the GIL.
             if elapsed_s > SLOW_S * faults > 0:
                 self._add_sample(elapsed_s, faults)
@@ -136,69 +136,69 @@ class Preloader:
         def timed_read() -> None:
             started_at = self.seconds()
             read()
-            elapsed_s, faults = self._waited(started_at)
-            self._loads += faults > 0
-            if faults and self._loads % CHECK_EVERY == 0:
+            elapsed_s, faults = self._measure_read(started_at)
+            self._faulted_loads += faults > 0
+            if faults and self._faulted_loads % CHECK_EVERY == 0:
                 started_at = self.seconds()
                 read()
                 self._add_sample(elapsed_s - (self.seconds() - started_at), faults)
 
         return self.run(timed_read).addErrback(lambda failure: None)
 
-    def _waited(self, started_at: float) -> tuple[float, int]:
+    def _measure_read(self, started_at: float) -> tuple[float, int]:
         """Return the seconds since `started_at`, and this thread's new page faults."""
         now = self.seconds()
         elapsed_s = now - started_at
-        faults = self._new_pages() if elapsed_s > NOTED_S else 0
+        faults = self._take_new_faults() if elapsed_s > CACHE_HIT_MAX_S else 0
         if faults:
             self.reads_until = now + QUIET_S
             if self.is_needed:
                 self._slow_until = self.reads_until
-            if elapsed_s > LONG_S * faults:
-                self._long_until = self.reads_until
+            if elapsed_s > STALL_S * faults:
+                self._stalled_until = self.reads_until
         return elapsed_s, faults
 
-    def note_read(self, started_at: float, body_pages: int = 0) -> None:
-        """Record the latency of a read on the reactor thread. Optional below `NOTED_S`.
+    def record_read(self, started_at: float, body_pages: int = 0) -> None:
+        """Record the latency of a read on the reactor thread. Optional below `CACHE_HIT_MAX_S`.
 
         `body_pages` is the size of the body that was read, if any.
         """
         elapsed_s = self.seconds() - started_at
-        faults = self._new_pages() if elapsed_s > NOTED_S else 0
+        faults = self._take_new_faults() if elapsed_s > CACHE_HIT_MAX_S else 0
         if faults:  # Otherwise the delay was CPU contention.
             self._add_sample(elapsed_s, faults)
             if faults > body_pages:
                 self._add_index_sample(True)
 
-    def note_background_read(self, started_at: float, has_ended: bool) -> None:
+    def record_prefetch(self, started_at: float, has_ended: bool) -> None:
         """Record the latency of a prefetch, as zero if it finished before its data was needed."""
         self._add_sample(0.0 if has_ended else self.seconds() - started_at, 1)
 
     def read_index(self, read: Callable[[], T]) -> T:
         """Run a metadata read in the calling thread, and update the cache miss rate."""
-        faults_before = self._pages()
+        faults_before = self._count_faults()
         result = read()
-        self._add_index_sample(self._pages() > faults_before)
+        self._add_index_sample(self._count_faults() > faults_before)
         return result
 
     def _add_index_sample(self, is_miss: bool) -> None:
-        self._cold += INDEX_WEIGHT * (is_miss - self._cold)
+        self._miss_rate += INDEX_WEIGHT * (is_miss - self._miss_rate)
 
-    def _new_pages(self) -> int:
+    def _take_new_faults(self) -> int:
         """Return the calling thread's major page faults since its previous call."""
-        total_faults = self._pages()
+        total_faults = self._count_faults()
         # A thread's first call only establishes the baseline.
-        new_faults = total_faults - getattr(self._known, "pages", total_faults)
-        self._known.pages = total_faults
+        new_faults = total_faults - getattr(self._thread_state, "pages", total_faults)
+        self._thread_state.pages = total_faults
         return new_faults
 
     def _add_sample(self, latency_s: float, faults: int) -> None:
         """Add a latency sample, and reclassify the disk as slow or fast."""
         now = self.seconds()
         self.reads_until = now + QUIET_S
-        self.looks_left = min(self.looks_left + LOOKS_EACH, LOOKS_MAX)
-        self._mean += WEIGHT * (latency_s / faults - self._mean)
-        if self._mean > SLOW_S:
+        self.prefetch_budget = min(self.prefetch_budget + PREFETCHES_PER_MISS, PREFETCH_BUDGET_MAX)
+        self._mean_latency_s += LATENCY_WEIGHT * (latency_s / faults - self._mean_latency_s)
+        if self._mean_latency_s > SLOW_S:
             self._slow_until = now + QUIET_S
-        elif self._mean < FAST_S and now > self._long_until:
+        elif self._mean_latency_s < FAST_S and now > self._stalled_until:
             self._slow_until = 0.0

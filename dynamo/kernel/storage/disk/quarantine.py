@@ -10,10 +10,10 @@ from pathlib import Path
 from dynamo.kernel.storage.disk.quarantined_data import DamagedStore, QuarantinedData
 from dynamo.runtime.paths import exists, has_entries, list_matching
 
-DAMAGED = "damaged-"
+DAMAGED_PREFIX = "damaged-"
 """The prefix of the numbered directories in `store/` that hold corrupt data files."""
 
-REPORT = "report.txt"
+REPORT_FILE = "report.txt"
 LOST_FILES = "lost-files.txt"
 """The list of affected files, written next to the report if data may be permanently lost."""
 
@@ -29,19 +29,19 @@ REPORT_CHARS_MAX = 2000
 def find_quarantined_data(data_dir: str) -> QuarantinedData:
     stores = []
     with suppress(OSError):
-        for folder in list_matching(Path(data_dir, "store"), f"{DAMAGED}*"):
-            with suppress(OSError), open(folder / REPORT, errors="replace") as file:
+        for folder in list_matching(Path(data_dir, "store"), f"{DAMAGED_PREFIX}*"):
+            with suppress(OSError), open(folder / REPORT_FILE, errors="replace") as file:
                 report = file.readline(REPORT_CHARS_MAX).strip()
                 stores.append(DamagedStore(str(folder), report, exists(folder / LOST_FILES)))
     unclaimed_dir = os.path.join(data_dir, "chunks", UNCLAIMED)
     corrupt_bytes = 0
     with suppress(OSError):
         if has_entries(quarantine_dir := Path(data_dir, "chunks", QUARANTINE)):
-            corrupt_bytes = _measure(quarantine_dir, quarantine_dir.stat().st_ctime_ns)
+            corrupt_bytes = _measure_folder(quarantine_dir, quarantine_dir.stat().st_ctime_ns)
     has_unclaimed = has_entries(unclaimed_dir, if_unknown=False)
     return QuarantinedData(tuple(stores), unclaimed_dir if has_unclaimed else "", corrupt_bytes)
 
 
 @lru_cache(maxsize=1)
-def _measure(folder: Path, changed_ns: int) -> int:
+def _measure_folder(folder: Path, changed_ns: int) -> int:
     return sum(path.stat().st_size for path in folder.iterdir())

@@ -22,7 +22,7 @@ from dynamo.runtime.atomic_file import sync_directory
 from dynamo.runtime.paths import exists
 
 BALLAST_FOLDER = "reserve"
-PIECE_BYTES = 2 << 20
+BALLAST_FILE_BYTES = 2 << 20
 
 
 class SpaceReserve:
@@ -31,35 +31,44 @@ class SpaceReserve:
     def __init__(self, path: str, size: int, spare_bytes: int) -> None:
         self._path = path
         self._size = size
-        self._spare = spare_bytes
+        self._spare_bytes = spare_bytes
         self._folder = os.path.dirname(path)
         self._in_place = writes_in_place(self._folder)
-        self._pieces = [f"{self._folder}/{BALLAST_FOLDER}/{n}" for n in range(size // PIECE_BYTES)]
-        self._held_until = 0
+        self._ballast_files = [
+            f"{self._folder}/{BALLAST_FOLDER}/{n}" for n in range(size // BALLAST_FILE_BYTES)
+        ]
+        self._allocated_end = 0
         """The file offset up to which space is allocated."""
 
-    def follow(self, file_bytes: int) -> None:
+    def extend_allocation(self, file_bytes: int) -> None:
         """Extend the preallocation once the file has grown into half of it."""
-        if not self._in_place or not self._size or self._held_until - file_bytes > self._size // 2:
+        if (
+            not self._in_place
+            or not self._size
+            or self._allocated_end - file_bytes > self._size // 2
+        ):
             return
-        if bytes_free(self._folder) >= self._size + self._spare:
+        if bytes_free(self._folder) >= self._size + self._spare_bytes:
             self._in_place = preallocate_range(self._path, file_bytes, self._size)
-            self._held_until = file_bytes + self._size
+            self._allocated_end = file_bytes + self._size
 
-    def fill(self, file_bytes: int) -> None:
+    def replenish(self, file_bytes: int) -> None:
         """Replenish the reserve as far as free space allows."""
         with suppress(OSError):  # The next check of the disk tries again.
-            self.follow(file_bytes)
-            for ballast in () if self._in_place else self._pieces:
-                is_complete = exists(ballast) and os.stat(ballast).st_size == PIECE_BYTES
-                if not is_complete and bytes_free(self._folder) >= PIECE_BYTES + self._spare:
+            self.extend_allocation(file_bytes)
+            for ballast in () if self._in_place else self._ballast_files:
+                is_complete = exists(ballast) and os.stat(ballast).st_size == BALLAST_FILE_BYTES
+                if (
+                    not is_complete
+                    and bytes_free(self._folder) >= BALLAST_FILE_BYTES + self._spare_bytes
+                ):
                     os.makedirs(os.path.dirname(ballast), exist_ok=True)
                     # Random data defeats file system compression.
-                    write_file(ballast, os.urandom(PIECE_BYTES), sync=True)
+                    write_file(ballast, os.urandom(BALLAST_FILE_BYTES), sync=True)
 
     def release(self) -> bool:
         """Delete one ballast file. Return False if none is left."""
-        for ballast in self._pieces:
+        for ballast in self._ballast_files:
             with suppress(OSError):
                 os.unlink(ballast)
                 sync_directory(os.path.dirname(ballast))

@@ -58,8 +58,8 @@ class StagingArea:
         self._staged: dict[bytes, StagedChunk] = {}
         self._renamed: dict[bytes, None] = {}
         self._overdue: set[bytes] = set()
-        self._changing = threading.Lock()
-        self._flushing = threading.Lock()
+        self._state_lock = threading.Lock()
+        self._flush_lock = threading.Lock()
         self.last_fault: StorageFault | None = None
         self.is_failing = False
         """True from a failed flush until a successful one. Writers then wait for their flush, so
@@ -68,7 +68,7 @@ class StagingArea:
     @property
     def is_full(self) -> bool:
         """True if a writer should flush. During a flush, one further group may accumulate."""
-        return len(self._staged) >= self._group_chunks * (2 if self._flushing.locked() else 1)
+        return len(self._staged) >= self._group_chunks * (2 if self._flush_lock.locked() else 1)
 
     @property
     def bytes_staged(self) -> int:
@@ -79,7 +79,11 @@ class StagingArea:
 
     def find_pending(self, digests: Iterable[bytes]) -> set[bytes]:
         """Return those of the chunks that need a flush to become durable."""
-        return self._pending().intersection(digests) if self._staged or self._renamed else set()
+        return (
+            self._pending_digests().intersection(digests)
+            if self._staged or self._renamed
+            else set()
+        )
 
     def has_unsynced_name(self, digest: bytes) -> bool:
         return digest in self._renamed
@@ -90,7 +94,7 @@ class StagingArea:
         `previous_fault` is the value of `last_fault` before the file was written. A sync that
         failed since may have consumed this file's write error, so its fault is raised here too.
         """
-        with self._changing:
+        with self._state_lock:
             if self.last_fault is not None and self.last_fault is not previous_fault:
                 self._files.unlink(chunk)
                 raise self.last_fault
@@ -101,30 +105,30 @@ class StagingArea:
 
     def discard(self, digest: bytes) -> None:
         """Delete a chunk's staged file, if there is one."""
-        with self._changing:
+        with self._state_lock:
             if chunk := self._staged.pop(digest, None):
                 self._files.unlink(chunk)
 
     def sync(self, digests: Iterable[bytes]) -> None:
         """Flush if any of these chunks is pending. Raises `StorageFault`."""
         if pending_digests := self.find_pending(digests):
-            with self._flushing:
+            with self._flush_lock:
                 if self.find_pending(pending_digests):
                     self._flush()
 
     def sync_all(self) -> None:
-        self.sync(self._pending())
+        self.sync(self._pending_digests())
 
     def sync_overdue(self) -> None:
         """Flush if a chunk has stayed staged for a whole interval between two calls."""
         self.sync([*self._overdue, *self._renamed.copy()])
-        self._overdue = self._pending()
+        self._overdue = self._pending_digests()
 
     def flush_steps(self) -> Sequence[Callable[[], None]]:
         """Return the steps of a flush, in order. Two steps must never run concurrently."""
         return self._sync_data, self._rename, self._sync_names
 
-    def _pending(self) -> set[bytes]:
+    def _pending_digests(self) -> set[bytes]:
         return {*self._staged.copy(), *self._renamed.copy()}
 
     def _flush(self) -> None:
@@ -132,7 +136,7 @@ class StagingArea:
             for step in self.flush_steps():
                 step()
         except StorageFault as fault:
-            with self._changing:
+            with self._state_lock:
                 self.last_fault = fault
                 self.is_failing = True
                 for chunk in self._staged.values():
@@ -150,7 +154,7 @@ class StagingArea:
 
     def _rename(self) -> None:
         for digest in self._staged.copy():
-            with self._changing:
+            with self._state_lock:
                 chunk = self._staged.get(digest)
                 if chunk is not None and chunk.is_synced:
                     # Readers take no lock. In this order, the chunk is pending throughout.

@@ -6,14 +6,14 @@ from collections.abc import Callable
 
 import attrs
 
-SAMPLE_S = 2.0
+SAMPLE_INTERVAL_S = 2.0
 """The minimum interval between samples, so that one burst of writes cannot dominate."""
 
 SAMPLES_MIN = 5
 SAMPLES_MAX = 12
-KEPT_S = 60.0
+SAMPLE_LIFETIME_S = 60.0
 
-DOUBTFUL_S = 0.08
+SLOW_SYNC_S = 0.08
 """The sync latency above which a disk is suspected to be slow, even if it is a hard disk."""
 
 
@@ -31,20 +31,20 @@ class SyncTimes:
         sync()
         now = self.seconds()
         samples = self._samples
-        if not samples or now - samples[-1][0] >= SAMPLE_S:
+        if not samples or now - samples[-1][0] >= SAMPLE_INTERVAL_S:
             self._samples = (*samples[1 - SAMPLES_MAX :], (now, now - started_at))
 
     @property
-    def usual_s(self) -> float | None:
+    def typical_latency_s(self) -> float | None:
         """The 25th percentile of recent sync latency, or None with too few samples."""
-        latencies = sorted(self._recent())
+        latencies = sorted(self._recent_latencies())
         return latencies[len(latencies) // 4] if len(latencies) >= SAMPLES_MIN else None
 
     @property
-    def is_doubtful(self) -> bool:
+    def is_suspected_slow(self) -> bool:
         """True if the disk seems slow, and should be probed even while idle."""
-        return max([*self._recent()[-1:], self.usual_s or 0.0]) >= DOUBTFUL_S
+        return max([*self._recent_latencies()[-1:], self.typical_latency_s or 0.0]) >= SLOW_SYNC_S
 
-    def _recent(self) -> list[float]:
-        cutoff = self.seconds() - KEPT_S
+    def _recent_latencies(self) -> list[float]:
+        cutoff = self.seconds() - SAMPLE_LIFETIME_S
         return [latency_s for ended_at, latency_s in self._samples if ended_at >= cutoff]

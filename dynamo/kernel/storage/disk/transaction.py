@@ -27,7 +27,7 @@ def frees_space(job: J) -> J:
     return job
 
 
-def is_freeing(job: Job) -> bool:
+def is_freeing_job(job: Job) -> bool:
     """Return True if the job is marked with `frees_space`."""
     return getattr(job, "frees_space", False) is True
 
@@ -36,14 +36,14 @@ class JournaledTransaction(Transaction):
     """A transaction with an undo log for the current job. Engines implement the row access."""
 
     def __init__(self) -> None:
-        self.changed = False
+        self.has_changes = False
         self.puts = 0
         """The number of writes, from which the engine estimates the commit's growth."""
         self.put_bytes = 0
-        self.broken: Exception | None = None
+        self.engine_error: Exception | None = None
         """An engine error that aborts the commit."""
-        self.remembered: dict[str, Any] = {}
-        self._replaced: list[tuple[str, bytes, bytes | None]] = []
+        self.meta_cache: dict[str, Any] = {}
+        self._undo_log: list[tuple[str, bytes, bytes | None]] = []
 
     def keys(self, table: str, start: bytes) -> Iterator[bytes]:
         return (key for key, _ in self.scan(table, start))
@@ -57,10 +57,10 @@ class JournaledTransaction(Transaction):
         length = len(key)
         if not 0 < length <= KEY_BYTES_MAX:
             raise ValueError(f"a key has 1 to {KEY_BYTES_MAX} bytes, not {length}")
-        self._replaced.append((table, key, self._replace(table, key, value)))
+        self._undo_log.append((table, key, self._replace(table, key, value)))
         if table == "meta":
-            self.remembered.clear()
-        self.changed = True
+            self.meta_cache.clear()
+        self.has_changes = True
         self.puts += 1
         self.put_bytes += length + len(value)
 
@@ -69,33 +69,33 @@ class JournaledTransaction(Transaction):
             return
         old_value = self._replace(table, key, None)
         if table == "meta":
-            self.remembered.clear()
+            self.meta_cache.clear()
         if old_value is not None:
-            self._replaced.append((table, key, old_value))
-            self.changed = True
+            self._undo_log.append((table, key, old_value))
+            self.has_changes = True
 
     def run(self, job: Job, changes: ChangedRows | None = None) -> Any:
         """Run a job. Return its result, or the exception it raised after undoing its writes.
 
-        Its writes are reported to `changes`. Raises `broken` if the store itself failed.
+        Its writes are reported to `changes`. Raises `engine_error` if the store itself failed.
         """
-        self._replaced.clear()
+        self._undo_log.clear()
         outcome: Any
         try:
             outcome = job(self)
         except Exception as error:
             outcome = error
-            if self.broken is None:
+            if self.engine_error is None:
                 self._undo()
-        if self.broken is not None:
-            raise self.broken
+        if self.engine_error is not None:
+            raise self.engine_error
         if changes is not None:
-            changes.add(self._replaced)
+            changes.add(self._undo_log)
         return outcome
 
     def _undo(self) -> None:
-        self.remembered.clear()
-        for table, key, old_value in reversed(self._replaced):
+        self.meta_cache.clear()
+        for table, key, old_value in reversed(self._undo_log):
             self._replace(table, key, old_value)
 
 
@@ -110,12 +110,12 @@ def commit_jobs(
     try:
         return attempt_commit(jobs)
     except StorageFull as full_error:
-        freeing_jobs = [job for job in jobs if is_freeing(job)]
+        freeing_jobs = [job for job in jobs if is_freeing_job(job)]
         if not freeing_jobs or len(freeing_jobs) == len(jobs):
             return [StorageFull(str(full_error)) for _ in jobs]
         freeing_outcomes = iter(commit_jobs(freeing_jobs, attempt_commit))
         return [
-            next(freeing_outcomes) if is_freeing(job) else StorageFull(str(full_error))
+            next(freeing_outcomes) if is_freeing_job(job) else StorageFull(str(full_error))
             for job in jobs
         ]
     except StorageFault as fault:

@@ -30,18 +30,18 @@ class WarmChunks:
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         self._seconds = seconds
-        self._opened = BoundedMap[bytes, float](CHUNKS_MAX)
-        self._is_possible = CAN_READ_NOWAIT
+        self._opened_at = BoundedMap[bytes, float](CHUNKS_MAX)
+        self._is_supported = CAN_READ_NOWAIT
 
-    def note(self, digest: bytes) -> None:
+    def mark_opened(self, digest: bytes) -> None:
         """Record that a chunk's file was just opened."""
-        self._opened[digest] = self._seconds()
+        self._opened_at[digest] = self._seconds()
 
     def has(self, digest: bytes) -> bool:
         """Return True if a chunk's file was opened within `WARM_S`."""
-        opened_at = self._opened.get(digest)
+        opened_at = self._opened_at.get(digest)
         return (
-            self._is_possible
+            self._is_supported
             and opened_at is not None
             and 0 <= self._seconds() - opened_at < WARM_S
         )
@@ -51,14 +51,14 @@ class WarmChunks:
         try:
             fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
             try:
-                data = chunk_files.read_range(fd, digest, start, stop, _from_memory)
+                data = chunk_files.read_range(fd, digest, start, stop, _pread_cached)
             finally:
                 os.close(fd)
         except OSError as error:
             # On NFS and FUSE, even `open` contacts a server and may hang.
-            self._is_possible &= error.errno != errno.EOPNOTSUPP
+            self._is_supported &= error.errno != errno.EOPNOTSUPP
             return None
-        self.note(digest)
+        self.mark_opened(digest)
         return data
 
 
@@ -69,7 +69,7 @@ def read_ahead(path: str) -> None:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_WILLNEED)
 
 
-def _from_memory(fd: int, size: int, offset: int) -> memoryview:
+def _pread_cached(fd: int, size: int, offset: int) -> memoryview:
     """Like `os.pread`, but stop at the first byte that is not in the page cache."""
     buffer = bytearray(size)
     return memoryview(buffer)[: read_nowait(fd, buffer, offset)]

@@ -26,24 +26,24 @@ from dynamo.kernel.storage.facts import read_fact, write_fact
 ACTOR_EPOCH = b"hand"
 """The row of `meta` with the current actor epoch number."""
 
-FLOOR = b"floor"
+DOT_FLOOR = b"floor"
 """The row of `meta` with the floor for new counters and timestamps (`min_dot`)."""
 
-GIVEN = b"given"
+ISSUED_BOUND = b"given"
 """The row of `meta` with an upper bound on the counters that this node has issued."""
 
-GIVEN_STEP = 4096
+ISSUED_BOUND_STEP = 4096
 """Headroom added to the stored counter bound, so that few writes have to raise it."""
 
-GIVEN_UNKNOWN = 1 << 40
+ISSUED_BOUND_UNKNOWN = 1 << 40
 """The counter bound assumed if none is stored. No node issues this many dots."""
 
-RESERVING = b"reserving"
+RESERVATION_MARKER = b"reserving"
 """The row of `meta` that exists while dots may be reserved for other nodes' writes, so that a
 crash causes a new actor epoch."""
 
 _FLOOR = struct.Struct(">QQ")
-DOUBTFUL = b"doubtful"
+RECOUNT_REQUEST = b"doubtful"
 """The row of `meta` that requests a recount of references and sizes. Each new corruption changes
 its value."""
 
@@ -74,17 +74,17 @@ def highest_counter(view: View, actor: str, context: Context) -> int:
 
 def issued_bound(view: View) -> int:
     """Return an upper bound on the counters that this node has issued."""
-    stored_value = read_fact(view, GIVEN)
-    return GIVEN_UNKNOWN if stored_value is None else int(_U64.unpack(stored_value)[0])
+    stored_value = read_fact(view, ISSUED_BOUND)
+    return ISSUED_BOUND_UNKNOWN if stored_value is None else int(_U64.unpack(stored_value)[0])
 
 
 def raise_issued_bound(txn: Transaction, counter: int) -> None:
     """Raise the stored bound on issued counters if `counter` exceeds it."""
-    if txn.get("meta", GIVEN) is None or counter > issued_bound(txn):
-        write_fact(txn, GIVEN, _U64.pack(counter + GIVEN_STEP))
+    if txn.get("meta", ISSUED_BOUND) is None or counter > issued_bound(txn):
+        write_fact(txn, ISSUED_BOUND, _U64.pack(counter + ISSUED_BOUND_STEP))
 
 
-class Signature(NamedTuple):
+class DotBounds(NamedTuple):
     """The actor of a key's next dot, and the bounds for its counter and timestamp."""
 
     actor: str
@@ -95,55 +95,55 @@ class Signature(NamedTuple):
     stamp: int
     """The version's timestamp must be higher than this."""
 
-    given: int
+    issued_bound: int
     """An upper bound on the counters issued so far."""
 
 
-def next_signature(txn: Transaction, actor: str, *contexts: Context) -> Signature:
+def next_dot_bounds(txn: Transaction, actor: str, *contexts: Context) -> DotBounds:
     """Return the actor and bounds for a key's next dot.
 
     Starts a new actor epoch first if the floor or one of `contexts` has a counter never issued.
     """
     while True:
-        bounds = txn.remembered.get(actor)
+        bounds = txn.meta_cache.get(actor)
         if bounds is None:
             counter, stamp = min_dot(txn, actor)
-            bounds = Signature(current_actor(txn, actor), counter, stamp, issued_bound(txn))
+            bounds = DotBounds(current_actor(txn, actor), counter, stamp, issued_bound(txn))
             # Cached for the whole commit, until table `meta` changes.
-            txn.remembered[actor] = bounds
+            txn.meta_cache[actor] = bounds
         max_counter = bounds.counter
         for context in contexts:
             max_counter = max(max_counter, context.get(bounds.actor, 0))
-        if max_counter <= bounds.given:
+        if max_counter <= bounds.issued_bound:
             return bounds
-        next_actor_epoch(txn)
+        advance_actor_epoch(txn)
 
 
-def next_actor_epoch(txn: Transaction) -> None:
+def advance_actor_epoch(txn: Transaction) -> None:
     write_fact(txn, ACTOR_EPOCH, _U64.pack(epoch_number(txn) + 1))
 
 
 def end_epoch_if_dots_leave(txn: Transaction, actor: str, record: Record) -> None:
     """Start a new actor epoch if a record that is dropped locally has dots of the current one."""
     if highest_counter(txn, actor, record.context):
-        next_actor_epoch(txn)
+        advance_actor_epoch(txn)
 
 
 def resume_actor_epoch(txn: Transaction) -> None:
     """Start a new actor epoch, because the last process may have left reserved dots."""
-    next_actor_epoch(txn)
-    txn.delete("meta", RESERVING)
+    advance_actor_epoch(txn)
+    txn.delete("meta", RESERVATION_MARKER)
 
 
 def handle_lost_record(txn: Transaction) -> None:
     """Start a new actor epoch and request a recount, because a corrupt record was found."""
-    next_actor_epoch(txn)
+    advance_actor_epoch(txn)
     request_recount(txn)
 
 
 def request_recount(txn: Transaction) -> None:
     """Request a recount of chunk references and bucket sizes at the next start."""
-    write_fact(txn, DOUBTFUL, _U64.pack(epoch_number(txn)))
+    write_fact(txn, RECOUNT_REQUEST, _U64.pack(epoch_number(txn)))
 
 
 def start_actor_epoch(txn: Transaction, actor_epoch: int) -> None:
@@ -153,7 +153,7 @@ def start_actor_epoch(txn: Transaction, actor_epoch: int) -> None:
 
 def min_dot(view: View, actor: str) -> tuple[int, int]:
     """Return the counter and timestamp that all new dots of this node must exceed."""
-    stored_value = read_fact(view, FLOOR)
+    stored_value = read_fact(view, DOT_FLOOR)
     if stored_value is None:
         return 0, 0
     counter, stamp = _FLOOR.unpack_from(stored_value)
@@ -166,13 +166,13 @@ def raise_dot_floor(txn: Transaction, actor: str, record: Record) -> None:
     max_counter = highest_counter(txn, actor, record.context)
     if max_counter > issued_bound(txn):
         # This node never issued that counter, so it must not raise the floor.
-        next_actor_epoch(txn)
+        advance_actor_epoch(txn)
         max_counter = 0
     current_name = current_actor(txn, actor)
     counter, stamp = min_dot(txn, actor)
     counter = max(counter, max_counter)
     stamp = max([stamp, *(version.stamp for version in record.versions)])
-    write_fact(txn, FLOOR, _FLOOR.pack(counter, stamp) + current_name.encode())
+    write_fact(txn, DOT_FLOOR, _FLOOR.pack(counter, stamp) + current_name.encode())
 
 
 def epoch_number(view: View) -> int:

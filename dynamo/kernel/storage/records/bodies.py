@@ -36,20 +36,20 @@ OVERHEAD_BYTES = 21
 """Bytes that LMDB and the checksum need in the first page of a body."""
 
 _PAIR = struct.Struct(">QQ")
-_HEAD = _PAIR.size + 1
+_ROW_PREFIX_BYTES = _PAIR.size + 1
 """Length of the part of a body's row key that precedes the row key of the record."""
 
-_IS_APART = attrgetter("stripped")
+_IS_STRIPPED = attrgetter("stripped")
 
 _NUMBER_MAX = (1 << 64) - 1
 
-_TABLES = {"records": b"\x01", "held": b"\x02"}
+_TABLE_TAGS = {"records": b"\x01", "held": b"\x02"}
 """The byte in a body's row key that identifies the table of its record."""
 
-_TABLE_OF = {tag: table for table, tag in _TABLES.items()}
+_TABLES_BY_TAG = {tag: table for table, tag in _TABLE_TAGS.items()}
 
 
-def separate(txn: Transaction, table: str, row: bytes, old: Record, new: Record) -> Record:
+def separate_bodies(txn: Transaction, table: str, row: bytes, old: Record, new: Record) -> Record:
     """Write the long bodies of `new`, delete obsolete ones of `old`, and return the row's record.
 
     Raises `ValueError` if a version that is not stored yet lacks its content.
@@ -76,23 +76,23 @@ def separate(txn: Transaction, table: str, row: bytes, old: Record, new: Record)
             raise ValueError(f"The content of version {version.id} is missing.")
         elif len(version.body) > INLINE_BYTES_MAX:
             head_bytes = _head_bytes(len(version.body))
-            body_row = _row(table, row, version)
+            body_row = _body_row_key(table, row, version)
             txn.put(BODIES, body_row, BODY.seal(body_row, version.body[head_bytes:]))
             version = replace(version, body=version.body[:head_bytes], stripped=True)
         versions.append(version)
     for version in old_versions.values():
-        txn.delete(BODIES, _row(table, row, version))
+        txn.delete(BODIES, _body_row_key(table, row, version))
     return Record(new.context, tuple(versions), new.replaced)
 
 
-def join(view: View, table: str, row: bytes, record: Record) -> Record:
+def join_bodies(view: View, table: str, row: bytes, record: Record) -> Record:
     """Return a stored record with its bodies loaded. Raises `Corrupt` if one is bad or missing."""
-    if not any(map(_IS_APART, record.versions)):
+    if not any(map(_IS_STRIPPED, record.versions)):
         return record
     versions = []
     for version in record.versions:
         if version.stripped and not version.chunk_size:
-            body_row = _row(table, row, version)
+            body_row = _body_row_key(table, row, version)
             data = view.get(BODIES, body_row)
             if data is None:
                 raise Corrupt(f"The body of version {version.id} is missing.")
@@ -103,47 +103,49 @@ def join(view: View, table: str, row: bytes, record: Record) -> Record:
     return Record(record.context, tuple(versions), record.replaced)
 
 
-def stored_apart(table: str, row: bytes, record: Record) -> Iterator[tuple[bytes, int]]:
+def list_body_rows(table: str, row: bytes, record: Record) -> Iterator[tuple[bytes, int]]:
     """Yield the row key and length of each of a stored record's rows in table `bodies`."""
     for version in record.versions:
         if version.stripped and not version.chunk_size:
-            yield _row(table, row, version), version.size - len(version.body) + SEAL_BYTES
+            yield _body_row_key(table, row, version), version.size - len(version.body) + SEAL_BYTES
 
 
-def pages(record: Record) -> int:
+def count_pages(record: Record) -> int:
     """Estimate the LMDB pages that a record's loaded bodies occupy, excluding inline ones."""
     sizes = [len(version.body) for version in record.versions]
     return sum(-(-size // PAGE_BYTES) for size in sizes if size > INLINE_BYTES_MAX)
 
 
-def is_separated(record: Record) -> bool:
+def has_body_rows(record: Record) -> bool:
     """Return True if a stored record has a body in table `bodies`."""
-    return any(map(_IS_APART, record.versions))
+    return any(map(_IS_STRIPPED, record.versions))
 
 
-def record_of(body_row: bytes) -> tuple[str, bytes]:
+def locate_record(body_row: bytes) -> tuple[str, bytes]:
     """Return the table, or "" for none, and the row of the record that a body belongs to."""
-    return _TABLE_OF.get(body_row[_HEAD - 1 : _HEAD], ""), body_row[_HEAD:]
+    return _TABLES_BY_TAG.get(body_row[_ROW_PREFIX_BYTES - 1 : _ROW_PREFIX_BYTES], ""), body_row[
+        _ROW_PREFIX_BYTES:
+    ]
 
 
-def is_named(view: View, body_row: bytes) -> bool:
+def is_referenced(view: View, body_row: bytes) -> bool:
     """Return True if a body's record references it, or is corrupt and so might."""
-    table, row = record_of(body_row)
+    table, row = locate_record(body_row)
     try:
         record = RECORD_ROWS[table].read(view, row) if table else None
     except Corrupt:
         return True
-    return record is not None and body_row in dict(stored_apart(table, row, record))
+    return record is not None and body_row in dict(list_body_rows(table, row, record))
 
 
-def _row(table: str, row: bytes, version: Version) -> bytes:
+def _body_row_key(table: str, row: bytes, version: Version) -> bytes:
     """Return the row key of the body of a version."""
-    dot = (_number_of(version.actor) + version.counter) & _NUMBER_MAX
-    return _PAIR.pack(version.stamp & _NUMBER_MAX, dot) + _TABLES[table] + row
+    dot = (_hash_actor(version.actor) + version.counter) & _NUMBER_MAX
+    return _PAIR.pack(version.stamp & _NUMBER_MAX, dot) + _TABLE_TAGS[table] + row
 
 
 @lru_cache(maxsize=4096)
-def _number_of(actor: str) -> int:
+def _hash_actor(actor: str) -> int:
     """Return a 64-bit hash of an actor name."""
     return int.from_bytes(hashlib.blake2b(actor.encode(), digest_size=8).digest(), "big")
 

@@ -40,29 +40,29 @@ class BucketSize(NamedTuple):
 NO_FILES = BucketSize()
 
 
-TOTALS = b"totals"
+TOTALS_KEY = b"totals"
 """The row of `meta` with the number of owned keys and their bytes."""
 
-SIZE = b"size:"
+SIZE_PREFIX = b"size:"
 """Prefix of the rows of `meta` with the `BucketSize` of a bucket. The bucket id follows."""
 
 _PAIR = struct.Struct(">qq")
 _SIZE = struct.Struct(">qqq")
-_PROGRESS = CHECKPOINT_PREFIX.encode()
+_CHECKPOINT_PREFIX = CHECKPOINT_PREFIX.encode()
 
 
-def totals(view: View) -> tuple[int, int]:
+def read_totals(view: View) -> tuple[int, int]:
     """Return the number of owned keys with a live version, and the bytes of all owned versions."""
-    return _PAIR.unpack(read_optional_fact(view, TOTALS) or bytes(_PAIR.size))
+    return _PAIR.unpack(read_optional_fact(view, TOTALS_KEY) or bytes(_PAIR.size))
 
 
 def read_sizes(view: View) -> dict[bytes, BucketSize]:
     """Return this node's usage by bucket id."""
-    rows = [row for row, _ in view.scan("meta", SIZE, after_prefix(SIZE))]
-    return {row.removeprefix(SIZE): _size_in(view, row) for row in rows}
+    rows = [row for row, _ in view.scan("meta", SIZE_PREFIX, after_prefix(SIZE_PREFIX))]
+    return {row.removeprefix(SIZE_PREFIX): _read_size(view, row) for row in rows}
 
 
-def _size_in(view: View, row: bytes) -> BucketSize:
+def _read_size(view: View, row: bytes) -> BucketSize:
     """Return a stored bucket size. A corrupt row reads as zero, which triggers a recount."""
     stored_value = read_optional_fact(view, row)
     return BucketSize(*_SIZE.unpack(stored_value)) if stored_value else NO_FILES
@@ -72,29 +72,29 @@ def count_change(
     sizes: dict[bytes, BucketSize], bucket_id: bytes, key: bytes, old: Record, new: Record
 ) -> None:
     """Add the difference between two states of an owned record to `sizes`."""
-    objects, size = _extent(new)
+    objects, size = _measure_record(new)
     if old.versions:
-        objects_before, size_before = _extent(old)
+        objects_before, size_before = _measure_record(old)
         objects = objects - objects_before
         size = size - size_before
     if objects or size:
         files, companions, total_bytes = sizes.get(bucket_id, NO_FILES)
         if not is_companion(key):
             files += objects
-        elif key.startswith(_PROGRESS):
+        elif key.startswith(_CHECKPOINT_PREFIX):
             return  # Internal progress records do not count as usage.
         else:
             companions += objects
         sizes[bucket_id] = BucketSize(files, companions, total_bytes + size)
 
 
-def add_up(txn: Transaction, changes: Iterable[tuple[bytes, BucketSize]]) -> None:
+def store_changes(txn: Transaction, changes: Iterable[tuple[bytes, BucketSize]]) -> None:
     """Add a whole commit's changes, each with its bucket id, to the stored sizes and totals."""
     sizes: dict[bytes, BucketSize] = {}
     objects = size = 0
     for bucket_id, change in changes:
-        row = SIZE + bucket_id
-        sizes[row] = (sizes.get(row) or _size_in(txn, row)).plus(change)
+        row = SIZE_PREFIX + bucket_id
+        sizes[row] = (sizes.get(row) or _read_size(txn, row)).plus(change)
         objects += change.files + change.companions
         size += change.size
     for row, new_size in sizes.items():
@@ -103,23 +103,23 @@ def add_up(txn: Transaction, changes: Iterable[tuple[bytes, BucketSize]]) -> Non
         else:
             txn.delete("meta", row)
     if sizes:
-        write_fact(txn, TOTALS, _PAIR.pack(*map(add, totals(txn), (objects, size))))
+        write_fact(txn, TOTALS_KEY, _PAIR.pack(*map(add, read_totals(txn), (objects, size))))
 
 
-def make_totals_agree(txn: Transaction, excess: tuple[int, int]) -> None:
-    """Correct the node's totals by an earlier result of `disagreement`."""
-    write_fact(txn, TOTALS, _PAIR.pack(*map(sub, totals(txn), excess)))
+def correct_totals(txn: Transaction, excess: tuple[int, int]) -> None:
+    """Correct the node's totals by an earlier result of `totals_excess`."""
+    write_fact(txn, TOTALS_KEY, _PAIR.pack(*map(sub, read_totals(txn), excess)))
 
 
-def disagreement(view: View) -> tuple[int, int]:
+def totals_excess(view: View) -> tuple[int, int]:
     """Return by how many objects and bytes the totals exceed the sizes of all buckets."""
-    (objects, size) = totals(view)
+    (objects, size) = read_totals(view)
     sizes = read_sizes(view).values()
     bucket_objects = sum(bucket_size.files + bucket_size.companions for bucket_size in sizes)
     return objects - bucket_objects, size - sum(bucket_size.size for bucket_size in sizes)
 
 
-def _extent(record: Record) -> tuple[int, int]:
+def _measure_record(record: Record) -> tuple[int, int]:
     """Return 1 if the record has a live version, otherwise 0, and the bytes of all versions."""
     objects = size = 0
     for version in record.versions:

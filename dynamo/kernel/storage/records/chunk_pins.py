@@ -16,29 +16,29 @@ from math import inf
 
 import attrs
 
-KEPT_MAX = 8192
+RETAINED_MAX = 8192
 """Maximum unreferenced chunks that pins keep on disk."""
 
-UPLOADED_MAX = 100_000
+UPLOAD_PINS_MAX = 100_000
 """Maximum upload pins. The oldest are dropped first."""
 
-OWN_WORK = b"own work "
+INTERNAL_UPLOAD_PREFIX = b"own work "
 """The name prefix of internal uploads, which no client has started."""
 
 ABANDONED_CHECKS = 240
-"""Calls of `ChunkUses.expire` (an hour) after which an inactive upload loses its pins. Counting
+"""Calls of `ChunkPins.expire` (an hour) after which an inactive upload loses its pins. Counting
 calls instead of seconds tolerates a pause of this process."""
 
 IDLE_CHECKS_MAX = 4
-"""The same limit for the chunks of deleted files, and after `ChunkUses.hurry`."""
+"""The same limit for the chunks of deleted files, and after `ChunkPins.shorten_timeouts`."""
 
-COPIED_CHECKS = 7 * 24 * ABANDONED_CHECKS
+REPLICATION_PIN_CHECKS = 7 * 24 * ABANDONED_CHECKS
 """The lifetime of a replication pin (a week) while other chunks keep arriving. It must outlast the
 slowest transfer of one file, which could otherwise never complete."""
 
 
 def is_client_upload(upload: bytes) -> bool:
-    return bool(upload) and not upload.startswith(OWN_WORK)
+    return bool(upload) and not upload.startswith(INTERNAL_UPLOAD_PREFIX)
 
 
 @attrs.frozen
@@ -46,17 +46,17 @@ class ChunkReader:
     """The chunks that a download still needs."""
 
     digests: tuple[bytes, ...]
-    until: float
+    expires_at: float
     """Time at which the reader expires if it is not renewed, in seconds."""
 
 
 @attrs.define
-class ChunkUses:
-    """The chunk pins of one process. Only `is_used` and `is_read` are thread-safe."""
+class ChunkPins:
+    """The chunk pins of one process. Only `is_pinned` and `has_reader` are thread-safe."""
 
-    kept_max: int = KEPT_MAX
-    uploads_max: int = UPLOADED_MAX
-    given_up: int = 0
+    retained_max: int = RETAINED_MAX
+    uploads_max: int = UPLOAD_PINS_MAX
+    freed_early: int = 0
     """Number of chunks that were freed early because of the limit."""
 
     upload_watchers: list[Callable[[bytes], None]] = attrs.field(factory=list)
@@ -66,7 +66,7 @@ class ChunkUses:
     """The uploads that have lost pins to the limit and may still run, with those pins' deadline."""
 
     _readers: dict[str, ChunkReader] = attrs.field(factory=dict)
-    _read: Counter[bytes] = attrs.field(factory=Counter)
+    _reader_counts: Counter[bytes] = attrs.field(factory=Counter)
     """Number of readers of each chunk."""
 
     _uploads: dict[bytes, dict[bytes, float]] = attrs.field(factory=dict)
@@ -77,65 +77,67 @@ class ChunkUses:
     upload_pins: int = 0
     """The total number of pins in `_uploads`."""
 
-    _silent: dict[bytes, int] = attrs.field(factory=dict)
+    _idle_checks: dict[bytes, int] = attrs.field(factory=dict)
     """The calls of `expire` since each upload was last active."""
 
-    _hurried: set[bytes] = attrs.field(factory=set)
+    _short_timeout_uploads: set[bytes] = attrs.field(factory=set)
 
-    _kept: dict[bytes, None] = attrs.field(factory=dict)
+    _retained: dict[bytes, None] = attrs.field(factory=dict)
     """Chunks that no record refers to, the oldest first."""
 
     def __len__(self) -> int:
         """Return the number of chunks that are kept although no record refers to them."""
-        return len(self._kept)
+        return len(self._retained)
 
     @property
     def may_expire(self) -> bool:
         """True if there are pins that `expire` could release."""
-        return bool(self._readers or self._kept or self._uploads or self.evicted)
+        return bool(self._readers or self._retained or self._uploads or self.evicted)
 
     @property
     def has_readers(self) -> bool:
         return bool(self._readers)
 
     @property
-    def keeps_for_uploads(self) -> bool:
+    def is_retaining_for_uploads(self) -> bool:
         """Return True if a chunk is kept for an upload."""
-        return any(digest in self._uploads for digest in self._kept)
+        return any(digest in self._uploads for digest in self._retained)
 
-    def count_uploading(self) -> int:
+    def count_upload_chunks(self) -> int:
         """Return the number of chunks that clients' unfinished uploads have pinned."""
         return sum(any(map(is_client_upload, uploads)) for uploads in self._uploads.values())
 
-    def is_used(self, digest: bytes) -> bool:
+    def is_pinned(self, digest: bytes) -> bool:
         """Return True if the chunk must not be freed."""
-        return self.is_read(digest) or digest in self._uploads
+        return self.has_reader(digest) or digest in self._uploads
 
-    def is_read(self, digest: bytes) -> bool:
-        return digest in self._read
+    def has_reader(self, digest: bytes) -> bool:
+        return digest in self._reader_counts
 
-    def is_copied(self, digest: bytes) -> bool:
+    def has_replication_pin(self, digest: bytes) -> bool:
         """Return True if a chunk was replicated here and its record has not arrived yet."""
         return b"" in self._uploads.get(digest, ())
 
-    def note_full(self) -> list[bytes]:
-        """Release pins because the disk is full. Return the chunks to free, or to `keep` if used.
+    def handle_disk_full(self) -> list[bytes]:
+        """Release pins because the disk is full. Return the chunks to free, or to `retain_pinned` if used.
 
         Downloads lose their pins immediately. Those of unfinished replication expire, since the
         sources still have the chunks. Those of uploads expire unless renewed.
         """
-        replicated_chunks = list(filter(self.is_copied, self._uploads))
+        replicated_chunks = list(filter(self.has_replication_pin, self._uploads))
         for digest in replicated_chunks:
             uploads = self._uploads[digest]
             uploads[b""] = min(uploads[b""], self._checks + IDLE_CHECKS_MAX)
-        self.hurry()
-        return replicated_chunks + self._give_up(
-            [digest for digest in self._kept if digest not in self._uploads]
+        self.shorten_timeouts()
+        return replicated_chunks + self._free_early(
+            [digest for digest in self._retained if digest not in self._uploads]
         )
 
-    def hurry(self) -> None:
+    def shorten_timeouts(self) -> None:
         """Shorten the timeout of the current client uploads, which are renewed while they run."""
-        self._hurried = set(filter(is_client_upload, set().union(*self._uploads.values())))
+        self._short_timeout_uploads = set(
+            filter(is_client_upload, set().union(*self._uploads.values()))
+        )
 
     def renew_reader(
         self, reader_id: str, digests: Iterable[bytes], expires_at: float
@@ -145,31 +147,33 @@ class ChunkUses:
         needed_chunks = tuple(dict.fromkeys(digests))
         if needed_chunks:
             self._readers[reader_id] = ChunkReader(needed_chunks, expires_at)
-            self._read.update(needed_chunks)
+            self._reader_counts.update(needed_chunks)
         if old_reader is None:
             return []
         # The new pins were added first, so that chunks in both lists are not freed.
         for digest in old_reader.digests:
-            if self._read[digest] > 1:
-                self._read[digest] -= 1
+            if self._reader_counts[digest] > 1:
+                self._reader_counts[digest] -= 1
             else:
-                self._read.pop(digest, None)
-        return self._unused(old_reader.digests)
+                self._reader_counts.pop(digest, None)
+        return self._release_unpinned(old_reader.digests)
 
     def expire(self, now: float) -> list[bytes]:
         """Release the pins of expired readers and inactive uploads. Return the chunks to free."""
-        expired_readers = [name for name, reader in self._readers.items() if reader.until <= now]
+        expired_readers = [
+            name for name, reader in self._readers.items() if reader.expires_at <= now
+        ]
         freeable = [
             digest for name in expired_readers for digest in self.renew_reader(name, (), now)
         ]
         self._checks += 1
         names = set(self.evicted).union(*self._uploads.values())
-        self._silent = {name: self._silent.get(name, 0) + 1 for name in names}
-        idle_uploads = {name for name in names if self._silent[name] > IDLE_CHECKS_MAX}
+        self._idle_checks = {name: self._idle_checks.get(name, 0) + 1 for name in names}
+        idle_uploads = {name for name in names if self._idle_checks[name] > IDLE_CHECKS_MAX}
         ended_uploads = {
             name
             for name in idle_uploads
-            if name in self._hurried or self._silent[name] > ABANDONED_CHECKS
+            if name in self._short_timeout_uploads or self._idle_checks[name] > ABANDONED_CHECKS
         }
         self.evicted = {
             name: deadline
@@ -177,17 +181,17 @@ class ChunkUses:
             if name not in ended_uploads and deadline >= self._checks
         }
         is_full_scan = ended_uploads or self._checks % ABANDONED_CHECKS == 0
-        for digest in list(self._uploads if is_full_scan else self._kept):
-            expired_uploads = idle_uploads if digest in self._kept else ended_uploads
+        for digest in list(self._uploads if is_full_scan else self._retained):
+            expired_uploads = idle_uploads if digest in self._retained else ended_uploads
             for name, deadline in list(self._uploads.get(digest, {}).items()):
                 if name in expired_uploads or deadline < self._checks:
-                    self._kept[digest] = None
+                    self._retained[digest] = None
                     freeable += self.end_upload([digest], name)
         return freeable
 
     def renew_upload(self, upload: bytes) -> None:
         """Reset an upload's inactivity timeout."""
-        self._silent.pop(upload, None)
+        self._idle_checks.pop(upload, None)
 
     def add_upload(self, digest: bytes, upload: bytes = b"") -> list[bytes]:
         """Pin a chunk for an upload. Return the chunks to free because of the pin limit.
@@ -197,7 +201,7 @@ class ChunkUses:
         self.renew_upload(upload)
         uploads = self._uploads.setdefault(digest, {})
         self.upload_pins += upload not in uploads
-        uploads[upload] = inf if upload else self._checks + COPIED_CHECKS
+        uploads[upload] = inf if upload else self._checks + REPLICATION_PIN_CHECKS
         for watcher in self.upload_watchers:
             watcher(upload)
         if self.upload_pins <= self.uploads_max:
@@ -211,39 +215,41 @@ class ChunkUses:
         """Release an aborted upload's pins. Return the chunks to free."""
         chunks = list(digests)
         for digest in chunks:
-            self._end(digest, upload)
-        return self._unused(chunks)
+            self._unpin_upload(digest, upload)
+        return self._release_unpinned(chunks)
 
-    def store(self, write_id: bytes, digests: Iterable[bytes]) -> list[bytes]:
+    def release_stored(self, write_id: bytes, digests: Iterable[bytes]) -> list[bytes]:
         """Release the upload and replication pins of a stored version. Return the chunks to
         free."""
         chunks = [digest for digest in digests if digest in self._uploads]
         for digest in chunks:
             for upload in list(self._uploads.get(digest, ())):
                 if not upload or upload.startswith(write_id):
-                    self._end(digest, upload)
-        return self._unused(chunks)
+                    self._unpin_upload(digest, upload)
+        return self._release_unpinned(chunks)
 
-    def keep(self, digests: Iterable[bytes]) -> list[bytes]:
+    def retain_pinned(self, digests: Iterable[bytes]) -> list[bytes]:
         """Keep the given unreferenced chunks on disk if they are pinned. Return the chunks to free:
-        the unpinned ones, and the oldest pinned ones beyond `kept_max`."""
+        the unpinned ones, and the oldest pinned ones beyond `retained_max`."""
         freeable = []
         for digest in digests:
-            if self.is_used(digest):
-                self._kept[digest] = None
+            if self.is_pinned(digest):
+                self._retained[digest] = None
             else:
                 freeable.append(digest)
-        return freeable + self._give_up(list(self._kept)[: max(len(self._kept) - self.kept_max, 0)])
+        return freeable + self._free_early(
+            list(self._retained)[: max(len(self._retained) - self.retained_max, 0)]
+        )
 
-    def _give_up(self, digests: list[bytes]) -> list[bytes]:
+    def _free_early(self, digests: list[bytes]) -> list[bytes]:
         for digest in digests:
-            del self._kept[digest]
-            self._read.pop(digest, None)
+            del self._retained[digest]
+            self._reader_counts.pop(digest, None)
             self.upload_pins -= len(self._uploads.pop(digest, ()))
-        self.given_up += len(digests)
+        self.freed_early += len(digests)
         return digests
 
-    def _end(self, digest: bytes, upload: bytes) -> None:
+    def _unpin_upload(self, digest: bytes, upload: bytes) -> None:
         uploads = self._uploads.get(digest, {})
         if upload in uploads:
             del uploads[upload]
@@ -251,11 +257,11 @@ class ChunkUses:
             if not uploads:
                 del self._uploads[digest]
 
-    def _unused(self, digests: Iterable[bytes]) -> list[bytes]:
+    def _release_unpinned(self, digests: Iterable[bytes]) -> list[bytes]:
         """Stop retaining the given chunks that have no pins left, and return them."""
         freeable = []
         for digest in digests:
-            if digest in self._kept and not self.is_used(digest):
-                del self._kept[digest]
+            if digest in self._retained and not self.is_pinned(digest):
+                del self._retained[digest]
                 freeable.append(digest)
         return freeable

@@ -27,26 +27,26 @@ class CommitEffects(msgspec.Struct):
     counter: FileCounter | None = None
     """Called within the job for each change of an owned record."""
 
-    unused: list[bytes] = []
+    unused_chunks: list[bytes] = []
     """Chunks whose last reference was removed."""
 
-    arrived: list[tuple[bytes, tuple[bytes, ...]]] = []
+    arrived_chunks: list[tuple[bytes, tuple[bytes, ...]]] = []
     """The write id and chunks of each incoming version, whose upload pins can be released."""
 
-    hinted: list[tuple[str, int]] = []
+    hint_deltas: list[tuple[str, int]] = []
     """Changes in hint counts, as (target, delta)."""
 
-    broken: list[tuple[str, bytes, bytes]] = []
+    corrupt_rows: list[tuple[str, bytes, bytes]] = []
     """Table, bucket id and key of each record that was found corrupt."""
 
-    moved: list[Any] = []
-    """Changes of owned keys, as `dynamo.kernel.storage.records.key_index.Moved`."""
+    index_changes: list[Any] = []
+    """Changes of owned keys, as `dynamo.kernel.storage.records.key_index.UncommittedChange`."""
 
-    changed: list[RecordChange] = []
+    record_changes: list[RecordChange] = []
     """Changed owned records, for the commit hooks."""
 
-    unindexed: list[RecordChange] = []
-    """The changes that `changed` omits: of fallback replicas, and of rows that stay corrupt."""
+    unindexed_changes: list[RecordChange] = []
+    """The changes that `record_changes` omits: of fallback replicas, and of rows that stay corrupt."""
 
     is_pulled: bool = False
     """True if the records come from a partition transfer or disk recovery."""
@@ -54,8 +54,8 @@ class CommitEffects(msgspec.Struct):
     sizes: dict[bytes, BucketSize] = {}
     """Changes in usage, by bucket id."""
 
-    pending: PendingList | None = None
+    pending_list: PendingList | None = None
     """References counted in advance for the record that this job stores."""
 
-    released: tuple[int, ...] = ()
+    released_lists: tuple[int, ...] = ()
     """Pending lists whose references must be released after the commit."""

@@ -18,11 +18,11 @@ from dynamo.kernel.storage.records import bucket_sizes, hints
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.hooks import CommitHook
 from dynamo.kernel.storage.records.key_index import KeyIndex
-from dynamo.kernel.storage.row_codec import SIGHTING
+from dynamo.kernel.storage.row_codec import WATERMARK
 from dynamo.kernel.wire.commit_watermarks import CommitWatermarks
 from dynamo.log import make_logger
 
-SEEN = b"seen:"
+WATERMARK_PREFIX = b"seen:"
 """Prefix of the rows in `meta` with a member's last commit number. The member's name follows."""
 
 log = make_logger()
@@ -39,26 +39,26 @@ class WatermarkStore:
 
     def load(self, view: View) -> None:
         """Load the stored commit numbers of peers, skipping corrupt rows."""
-        for row, data in view.scan("meta", SEEN, after_prefix(SEEN)):
+        for row, data in view.scan("meta", WATERMARK_PREFIX, after_prefix(WATERMARK_PREFIX)):
             try:
-                self.sightings.record_message(SIGHTING.decode(row, data))
+                self.sightings.record_message(WATERMARK.decode(row, data))
             except Corrupt as error:
                 log.error(
                     "A stored commit number of another member is corrupt and is ignored: {why}",
                     why=error,
                 )
-        self.sightings.news.clear()
+        self.sightings.unsaved.clear()
 
     def write(self, txn: Transaction) -> None:
         """Store new commit numbers, including those of a failed commit. Runs on the commit
         thread."""
-        new_watermarks = self.sightings.news
+        new_watermarks = self.sightings.unsaved
         self._unconfirmed = {
             row: data for row, data in self._unconfirmed.items() if txn.get("meta", row) != data
         }
         for name in list(new_watermarks):
-            row = SEEN + name.encode()
-            self._unconfirmed[row] = SIGHTING.encode(row, new_watermarks.pop(name))
+            row = WATERMARK_PREFIX + name.encode()
+            self._unconfirmed[row] = WATERMARK.encode(row, new_watermarks.pop(name))
         for row, data in self._unconfirmed.items():
             txn.put("meta", row, data)
 
@@ -71,14 +71,14 @@ class CommitSummary:
     """
 
     _key_index: KeyIndex
-    _seen: WatermarkStore
+    _watermarks: WatermarkStore
     _hooks: Sequence[CommitHook]
-    _attempt: Transaction | None = None
+    _txn: Transaction | None = None
     _effects: list[CommitEffects] = attrs.Factory(list)
 
     def add(self, txn: Transaction, effects: CommitEffects) -> None:
-        if txn is not self._attempt:
-            self._attempt = txn
+        if txn is not self._txn:
+            self._txn = txn
             self._effects = []
         self._effects.append(effects)
 
@@ -86,17 +86,21 @@ class CommitSummary:
     @frees_space
     def close(self, txn: Transaction) -> None:
         """Write the accumulated effects, as the last job of every commit."""
-        if txn is not self._attempt:
+        if txn is not self._txn:
             return
         job_effects = self._effects
-        self._attempt = None
+        self._txn = None
         self._effects = []
-        self._seen.write(txn)
-        bucket_sizes.add_up(txn, [change for job in job_effects for change in job.sizes.items()])
-        if hint_deltas := [change for job in job_effects for change in job.hinted]:
+        self._watermarks.write(txn)
+        bucket_sizes.store_changes(
+            txn, [change for job in job_effects for change in job.sizes.items()]
+        )
+        if hint_deltas := [change for job in job_effects for change in job.hint_deltas]:
             hints.store_counts(txn, hint_deltas)
-        if entries := [entry for job in job_effects for _, entry, _ in job.moved]:
+        if entries := [entry for job in job_effects for _, entry, _ in job.index_changes]:
             self._key_index.log_index_changes(txn, entries)
-        if changes := [(change, job.is_pulled) for job in job_effects for change in job.changed]:
+        if changes := [
+            (change, job.is_pulled) for job in job_effects for change in job.record_changes
+        ]:
             for hook in self._hooks:
                 hook.before_commit(txn, changes)

@@ -53,7 +53,7 @@ class FlushQueue:
         def proceed(failure: Failure | None) -> Deferred[T] | Failure:
             if self.last_turns.get(record_id) is turn:
                 del self.last_turns[record_id]
-            self.watches.key_touched(*record_id)
+            self.watches.record_write(*record_id)
             self.in_flight.leave(epoch)
             return failure or submit()
 

@@ -17,28 +17,28 @@ from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.chunk_references import update_references
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
-from dynamo.kernel.storage.records.row_keys import bases_in
+from dynamo.kernel.storage.records.row_keys import scan_bases
 from dynamo.kernel.storage.row_codec import FRAGMENT
 from dynamo.kernel.storage.state.store_format import CODED_FILES, raise_format
 
 FRAGMENTS = "fragments"
 
 
-def prefix_of(bucket_id: bytes, key: bytes, content_id: bytes = b"") -> bytes:
+def row_key_prefix(bucket_id: bytes, key: bytes, content_id: bytes = b"") -> bytes:
     """Return the row key prefix of a file's fragments, optionally for one content id."""
     return bucket_id + blake2b(key, digest_size=16).digest() + content_id
 
 
-def row_of(bucket_id: bytes, key: bytes, content_id: bytes, k: int, index: int) -> bytes:
-    return prefix_of(bucket_id, key, content_id) + bytes((k, index))
+def row_key(bucket_id: bytes, key: bytes, content_id: bytes, k: int, index: int) -> bytes:
+    return row_key_prefix(bucket_id, key, content_id) + bytes((k, index))
 
 
-def split_row(row: bytes) -> tuple[bytes, int, int]:
+def parse_row_key(row: bytes) -> tuple[bytes, int, int]:
     """Return the id of the content, k and the index in a row key."""
     return row[-2 - CONTENT_ID_BYTES : -2], row[-2], row[-1]
 
 
-def rows_under(view: View, prefix: bytes, start: bytes = b"") -> Iterator[bytes]:
+def scan_row_keys(view: View, prefix: bytes, start: bytes = b"") -> Iterator[bytes]:
     """Yield the row keys with a prefix in order, from `start` on."""
     return takewhile(lambda row: row.startswith(prefix), view.keys(FRAGMENTS, start or prefix))
 
@@ -48,9 +48,9 @@ def has_row(view: View, row: bytes) -> bool:
     return next(view.keys(FRAGMENTS, row), None) == row
 
 
-def bucket_ids(view: View) -> list[bytes]:
+def list_bucket_ids(view: View) -> list[bytes]:
     """Return the ids of the buckets of which this node has fragments."""
-    return list(bases_in(view, FRAGMENTS))
+    return list(scan_bases(view, FRAGMENTS))
 
 
 def read_intact_row(view: View, row: bytes) -> Fragment | None:
@@ -58,13 +58,13 @@ def read_intact_row(view: View, row: bytes) -> Fragment | None:
     return FRAGMENT.decode_intact(row, view.get(FRAGMENTS, row))
 
 
-def put_fragment(txn: Transaction, effects: CommitEffects, row: bytes, new: Fragment) -> None:
+def put_fragment(txn: Transaction, effects: CommitEffects, row: bytes, fragment: Fragment) -> None:
     """Store a fragment whose chunks are on this disk, unless an intact row exists."""
     if read_intact_row(txn, row) is None:
         delete_fragment(txn, effects, row)
         raise_format(txn, CODED_FILES)
-        txn.put(FRAGMENTS, row, FRAGMENT.encode(row, new))
-        update_references(txn, effects, EMPTY, new.as_record())
+        txn.put(FRAGMENTS, row, FRAGMENT.encode(row, fragment))
+        update_references(txn, effects, EMPTY, fragment.as_record())
 
 
 def delete_fragment(txn: Transaction, effects: CommitEffects, row: bytes) -> int:

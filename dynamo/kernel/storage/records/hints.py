@@ -25,15 +25,15 @@ TARGET_PREFIX = b"target:"
 COUNT_PREFIX = b"hints:"
 """Prefix of the rows in `meta` with the number of hints for a target. The target's id follows."""
 
-_ID = 8
-_KEY = 16
+_BUCKET_ID_OFFSET = 8
+_KEY_HASH_OFFSET = 16
 """Offsets in a hint's row key, at which the bucket id and the digest of the key begin."""
 
 UNKNOWN_TARGET = "(unknown)"
 """An invalid member name for hints whose target was lost. Such hints go to all owners of the
 key."""
 
-RENEWED = 1 << 32
+RESTORED_SEQUENCE = 1 << 32
 """The sequence number of a restored hint, chosen so that no in-flight delivery matches it."""
 
 
@@ -43,11 +43,11 @@ class HintStore:
     def __init__(self, view: View) -> None:
         self.counts: dict[str, int] = {}
         """The number of hints for each target. Targets without hints are left out."""
-        self.unstored = 0
+        self.failed_stores = 0
         """Hints that this coordinator failed to store on any node since startup."""
         rows = view.scan("meta", TARGET_PREFIX, after_prefix(TARGET_PREFIX))
-        for target, name in named_targets(rows).items():
-            if count := _count(view, target):
+        for target, name in parse_target_names(rows).items():
+            if count := _count_hints(view, target):
                 self.counts[name] = count
 
     def has_any(self) -> bool:
@@ -56,14 +56,16 @@ class HintStore:
 
     def apply(self, effects: CommitEffects) -> None:
         """Update the counts after a job was committed."""
-        for target, change in effects.hinted:
+        for target, change in effects.hint_deltas:
             new_count = self.counts.get(target, 0) + change
             if new_count > 0:
                 self.counts[target] = new_count
             else:
                 self.counts.pop(target, None)
 
-    def batch(self, view: View, target: str, after: bytes, limit: int) -> list[tuple[bytes, Hint]]:
+    def read_batch(
+        self, view: View, target: str, after: bytes, limit: int
+    ) -> list[tuple[bytes, Hint]]:
         """Return up to `limit` hints for `target` after the row `after`, each with its row key."""
         prefix = target_id(target)
         rows = view.scan(HINTS, max(prefix, after + b"\x00"), after_prefix(prefix))
@@ -90,10 +92,10 @@ def put_hint(
     data = txn.get(HINTS, row)
     if data:
         hint = HINT.decode_intact(row, data)
-        sequence = RENEWED if hint is None else hint.sequence + 1
+        sequence = RESTORED_SEQUENCE if hint is None else hint.sequence + 1
     else:
         sequence = 0
-        effects.hinted.append((target, 1))
+        effects.hint_deltas.append((target, 1))
         target_row = TARGET_PREFIX + target_id(target)
         if txn.get("meta", target_row) != target.encode():
             txn.put("meta", target_row, target.encode())
@@ -103,20 +105,20 @@ def put_hint(
 def store_counts(txn: Transaction, changes: Sequence[tuple[str, int]]) -> None:
     """Update the stored hint count of each target, which saves a scan at startup."""
     for target in dict(changes):
-        count = _count(
+        count = _count_hints(
             txn, target_id(target), sum(delta for name, delta in changes if name == target)
         )
         write_fact(txn, COUNT_PREFIX + target_id(target), count.to_bytes(8))
 
 
-def _count(view: View, target: bytes, change: int = 0) -> int:
+def _count_hints(view: View, target: bytes, change: int = 0) -> int:
     """Return a target's stored number of hints plus `change`. If none is stored, count the rows."""
     if stored_count := read_optional_fact(view, COUNT_PREFIX + target):
         return max(int.from_bytes(stored_count) + change, 0)
     return sum(1 for _ in view.scan(HINTS, target, after_prefix(target)))
 
 
-def named_targets(meta_rows: Iterable[tuple[bytes, bytes]]) -> dict[bytes, str]:
+def parse_target_names(meta_rows: Iterable[tuple[bytes, bytes]]) -> dict[bytes, str]:
     """Return the intact target names among these rows of `meta`, by id."""
     names = [(row, name.decode(errors="replace")) for row, name in meta_rows]
     return {target_id(name): name for row, name in names if row == TARGET_PREFIX + target_id(name)}
@@ -130,35 +132,35 @@ def delete_hints(
     delivered_hints: Iterable[Hint],
 ) -> None:
     """Delete delivered hints whose keys are unchanged, and fallback replicas without hints left."""
-    other_targets = all_targets(txn, but=target)
+    other_targets = list_target_ids(txn, exclude=target)
     for hint in delivered_hints:
         row = hint_row(target, hint.bucket_id, hint.key)
         stored_hint = HINT.decode_intact(row, txn.get(HINTS, row))
         if stored_hint is None or stored_hint.sequence != hint.sequence:
             continue
         txn.delete(HINTS, row)
-        effects.hinted.append((target, -1))
+        effects.hint_deltas.append((target, -1))
         if has_hint_for(txn, other_targets, hint.bucket_id, hint.key):
             continue
         # That was the key's last hint, so the fallback replica is obsolete.
         record_id = hint.bucket_id, hint.key
-        fallback = record_rows.look(txn, HELD, *record_id)
+        fallback = record_rows.read_stored(txn, HELD, *record_id)
         # Also delete an empty record, which the repair of a corrupt row can leave.
-        if fallback is not record_rows.NOTHING:
-            record_rows.note_damage(txn, effects, HELD, *record_id, fallback)
+        if fallback is not record_rows.NO_ROW:
+            record_rows.record_damage(txn, effects, HELD, *record_id, fallback)
             actor_epochs.end_epoch_if_dots_leave(txn, actor, fallback.record)
             record_rows.delete_record(txn, effects, HELD, *record_id, fallback)
 
 
-def all_targets(view: View, but: str = "") -> list[bytes]:
-    """Return the ids of all targets that ever had a hint here, except the one named `but`."""
+def list_target_ids(view: View, exclude: str = "") -> list[bytes]:
+    """Return the ids of all targets that ever had a hint here, except the one named `exclude`."""
     rows = view.scan("meta", TARGET_PREFIX, after_prefix(TARGET_PREFIX))
-    return [key[len(TARGET_PREFIX) :] for key, name in rows if name != but.encode()]
+    return [key[len(TARGET_PREFIX) :] for key, name in rows if name != exclude.encode()]
 
 
 def has_hint_for(view: View, targets: Iterable[bytes], bucket_id: bytes, key: bytes) -> bool:
     """Return True if one of these targets has a hint for a key."""
-    suffix = tail(bucket_id, key)
+    suffix = row_suffix(bucket_id, key)
     return any(view.get(HINTS, target + suffix) for target in targets)
 
 
@@ -171,15 +173,21 @@ def repair_hints(
         if data is None or HINT.decode_intact(row, data):
             continue
         if key is not None:
-            txn.put(HINTS, row, HINT.encode(row, Hint(RENEWED, row[_ID:_KEY], key)))
+            txn.put(
+                HINTS,
+                row,
+                HINT.encode(
+                    row, Hint(RESTORED_SEQUENCE, row[_BUCKET_ID_OFFSET:_KEY_HASH_OFFSET], key)
+                ),
+            )
             continue
         txn.delete(HINTS, row)
-        if name := txn.get("meta", TARGET_PREFIX + row[:_ID]):
-            effects.hinted.append((name.decode(), -1))
+        if name := txn.get("meta", TARGET_PREFIX + row[:_BUCKET_ID_OFFSET]):
+            effects.hint_deltas.append((name.decode(), -1))
 
 
 def hint_row(target: str, bucket_id: bytes, key: bytes) -> bytes:
-    return target_id(target) + tail(bucket_id, key)
+    return target_id(target) + row_suffix(bucket_id, key)
 
 
 def target_id(target: str) -> bytes:
@@ -187,11 +195,11 @@ def target_id(target: str) -> bytes:
     return hashlib.blake2b(target.encode(), digest_size=8).digest()
 
 
-def tail_of(row: bytes) -> bytes:
+def suffix_of(row: bytes) -> bytes:
     """Return the part of a hint's row key that all hints for the same key share."""
-    return row[_ID:]
+    return row[_BUCKET_ID_OFFSET:]
 
 
-def tail(bucket_id: bytes, key: bytes) -> bytes:
+def row_suffix(bucket_id: bytes, key: bytes) -> bytes:
     """Return the suffix of a hint's row key: the bucket id and a hash of the key."""
     return bucket_id + hashlib.blake2b(key, digest_size=16).digest()

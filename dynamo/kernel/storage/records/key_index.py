@@ -40,9 +40,9 @@ FLUSH_ROWS = 512
 TRUNCATED_ROWS = 10_000
 """Log rows deleted per commit job. Only earlier releases let the log grow much longer."""
 
-_HEAD = len(FORMAT)
-_SHORT = _HEAD + 8
-_POSITION = 8
+_FORMAT_BYTES = len(FORMAT)
+_SHORT_VALUE_BYTES = _FORMAT_BYTES + 8
+_POSITION_BYTES = 8
 
 log = make_logger()
 
@@ -57,18 +57,18 @@ class IndexEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """None if the record was deleted."""
 
 
-CHANGED: Codec[list[IndexEntry]] = Codec(list[IndexEntry])
+CHANGES_CODEC: Codec[list[IndexEntry]] = Codec(list[IndexEntry])
 
 IndexChange = tuple[bytes, IndexEntry, int]
 """An index key, its new entry, and the fingerprint delta."""
 
-Moved = tuple[bytes, IndexEntry, int | None]
+UncommittedChange = tuple[bytes, IndexEntry, int | None]
 """An `IndexChange` before its commit. The delta is None if the old record was corrupt."""
 
 
 def index_row(bucket_id: bytes, key: bytes) -> bytes:
     """Return the row key in `places` for an object's key."""
-    return position(bucket_id, key) + row_keys.row(bucket_id, key)
+    return position(bucket_id, key) + row_keys.row_key(bucket_id, key)
 
 
 _GUARD = IndexEntry(bytes(row_keys.BASE_BYTES), b"guard 145583", None)
@@ -77,7 +77,7 @@ _GUARD = IndexEntry(bytes(row_keys.BASE_BYTES), b"guard 145583", None)
 _GUARD_ROW = index_row(_GUARD.bucket_id, _GUARD.key)
 _FIRST_CHANGE = (1).to_bytes(8)
 _GUARDS = (
-    (CHANGES, bytes(8), CHANGED.encode([_GUARD])),
+    (CHANGES, bytes(8), CHANGES_CODEC.encode([_GUARD])),
     # The value names another key, so that a salvage drops the row instead of reporting a lost file.
     (PLACES, _GUARD_ROW, FORMAT + bytes(8 + row_keys.BASE_BYTES)),
 )
@@ -105,12 +105,14 @@ def update_index(
     index_key = index_row(bucket_id, key)
     new_fingerprint = fingerprint(index_key, new) if new.has_history() else None
     if old is None:
-        effects.moved.append((index_key, IndexEntry(bucket_id, key, new_fingerprint), None))
+        effects.index_changes.append((index_key, IndexEntry(bucket_id, key, new_fingerprint), None))
         return
     old_fingerprint = fingerprint(index_key, old) if old.has_history() else None
     if new_fingerprint != old_fingerprint:
         delta = (new_fingerprint or 0) - (old_fingerprint or 0)
-        effects.moved.append((index_key, IndexEntry(bucket_id, key, new_fingerprint), delta))
+        effects.index_changes.append(
+            (index_key, IndexEntry(bucket_id, key, new_fingerprint), delta)
+        )
 
 
 def put_rows(
@@ -132,7 +134,7 @@ def put_rows(
 def stored_fingerprint(view: View, index_key: bytes) -> int | None:
     """Return the fingerprint in a row of `places`, or None if the row does not exist."""
     value = view.get(PLACES, index_key)
-    return None if value is None else int.from_bytes(value[_HEAD:_SHORT])
+    return None if value is None else int.from_bytes(value[_FORMAT_BYTES:_SHORT_VALUE_BYTES])
 
 
 def _write_row(txn: Transaction, index_key: bytes, entry: IndexEntry) -> None:
@@ -140,19 +142,27 @@ def _write_row(txn: Transaction, index_key: bytes, entry: IndexEntry) -> None:
         txn.delete(PLACES, index_key)
         return
     value = FORMAT + entry.fingerprint.to_bytes(8, "big")
-    if len(entry.key) > row_keys.SEGMENT:
+    if len(entry.key) > row_keys.SEGMENT_BYTES:
         value += entry.bucket_id + entry.key
     txn.put(PLACES, index_key, value)
 
 
 def read_row(index_key: bytes, value: bytes) -> IndexEntry:
     """Return the entry in a row of `places`. Raises `Corrupt`."""
-    if value[:_HEAD] != FORMAT or len(value) < _SHORT:
-        raise Corrupt(f"A key index row has the unknown format {value[:_HEAD].hex() or 'none'}.")
-    full_key = index_key[_POSITION:] if len(value) == _SHORT else value[_SHORT:]
+    if value[:_FORMAT_BYTES] != FORMAT or len(value) < _SHORT_VALUE_BYTES:
+        raise Corrupt(
+            f"A key index row has the unknown format {value[:_FORMAT_BYTES].hex() or 'none'}."
+        )
+    full_key = (
+        index_key[_POSITION_BYTES:]
+        if len(value) == _SHORT_VALUE_BYTES
+        else value[_SHORT_VALUE_BYTES:]
+    )
     bucket_id = full_key[: row_keys.BASE_BYTES]
     key = full_key[row_keys.BASE_BYTES :]
-    return IndexEntry(bucket_id, key, int.from_bytes(value[_HEAD:_SHORT], "big"))
+    return IndexEntry(
+        bucket_id, key, int.from_bytes(value[_FORMAT_BYTES:_SHORT_VALUE_BYTES], "big")
+    )
 
 
 def walk_rows(
@@ -185,43 +195,43 @@ class KeyIndex:
     def __init__(self, view: View) -> None:
         self.pending: dict[bytes, IndexEntry] = {}
         """The entries that are newer than table `places`, by row key."""
-        self.logged = 0
+        self.logged_count = 0
         """The entries logged since the last flush began. A key counts each time that it changes."""
-        self._in_order: list[bytes] | None = None
+        self._sorted_keys: list[bytes] | None = None
         """The row keys of `pending` in order, or None if they have to be sorted again."""
         self._sequence = 0
         """The number of the last row in `changes`."""
-        self._sweep: list[bytes] = []
+        self._flush_keys: list[bytes] = []
         """The index keys that the running flush has yet to write, in reverse order."""
-        self._swept: int | None = None
+        self._flush_sequence: int | None = None
         """The last row of `changes` that the running flush covers, or None between flushes."""
-        self._deleted = 0
+        self._truncated_sequence = 0
         """The last row of `changes` that a flush has deleted."""
         for log_key, data in view.scan(CHANGES, _FIRST_CHANGE):
             self._sequence = int.from_bytes(log_key, "big")
-            for entry in CHANGED.decode(data):
+            for entry in CHANGES_CODEC.decode(data):
                 self.pending[index_row(entry.bucket_id, entry.key)] = entry
-                self.logged += 1
+                self.logged_count += 1
 
     # Called on the committer's thread.
 
     def log_index_changes(self, txn: Transaction, entries: list[IndexEntry]) -> None:
         """Append the running commit's index changes to the log."""
         self._sequence += 1
-        txn.put(CHANGES, self._sequence.to_bytes(8, "big"), CHANGED.encode(entries))
+        txn.put(CHANGES, self._sequence.to_bytes(8, "big"), CHANGES_CODEC.encode(entries))
 
     # Called in the reactor's thread.
 
     @property
     def is_behind(self) -> bool:
         """True if entries are unflushed, or if log rows of already flushed entries remain."""
-        return bool(self.pending) or self._sequence > self._deleted
+        return bool(self.pending) or self._sequence > self._truncated_sequence
 
     def apply(
-        self, job_changes: Iterable[Moved], open_view: Callable[[], View]
+        self, job_changes: Iterable[UncommittedChange], open_view: Callable[[], View]
     ) -> list[IndexChange]:
         """Add a committed job's changes to `pending`. Return them with all deltas computed."""
-        self._in_order = None
+        self._sorted_keys = None
         changes = []
         for index_key, entry, delta in job_changes:
             if delta is None:
@@ -234,7 +244,7 @@ class KeyIndex:
                 delta = (entry.fingerprint or 0) - (old_fingerprint or 0)
             self.pending[index_key] = entry
             changes.append((index_key, entry, delta))
-        self.logged += len(changes)
+        self.logged_count += len(changes)
         return changes
 
     def entries(
@@ -251,16 +261,16 @@ class KeyIndex:
             stop = shape.bounds(partition, last_leaf)[1]
             start = max(start, after + b"\x00") if after else start
             if stop is None or start < stop:
-                yield from self._between(view, start, stop)
+                yield from self._scan_range(view, start, stop)
 
-    def _between(
+    def _scan_range(
         self, view: View, start: bytes, stop: bytes | None
     ) -> Iterator[tuple[bytes, IndexEntry]]:
         """Yield the entries in [start, stop), in order. Pending ones replace those in the table."""
         pending = self.pending
         stored_rows = (row for row in walk_rows(view, start, stop) if row[0] not in pending)
         pending_rows = [
-            (index_key, pending[index_key]) for index_key in self._pending_in(start, stop)
+            (index_key, pending[index_key]) for index_key in self._pending_keys_in(start, stop)
         ]
         for index_key, entry in merge(stored_rows, pending_rows, key=itemgetter(0)):
             if entry.fingerprint is not None:
@@ -271,15 +281,16 @@ class KeyIndex:
 
         A flush covers the entries pending at its start, and finally truncates the log.
         """
-        if self._swept is None:
+        if self._flush_sequence is None:
             # Read the sequence number in a job, so that all changes up to it have reached
             # `pending`.
-            return committer.submit(frees_space(lambda txn: self._sequence), self._begin_sweep)
+            return committer.submit(frees_space(lambda txn: self._sequence), self._begin_flush)
         batch = [
-            (index_key, self.pending[index_key]) for index_key in self._sweep[-FLUSH_ROWS:][::-1]
+            (index_key, self.pending[index_key])
+            for index_key in self._flush_keys[-FLUSH_ROWS:][::-1]
         ]
-        is_last_batch = len(self._sweep) <= FLUSH_ROWS
-        last_sequence = self._swept
+        is_last_batch = len(self._flush_keys) <= FLUSH_ROWS
+        last_sequence = self._flush_sequence
         copies = {
             bucket_id: copies_of(bucket_id) for bucket_id in {entry.bucket_id for _, entry in batch}
         }
@@ -291,28 +302,28 @@ class KeyIndex:
 
         def finish_batch(is_done: bool) -> bool:
             if is_done:
-                self._deleted = last_sequence
-                self._swept = None
-            del self._sweep[-FLUSH_ROWS:]
+                self._truncated_sequence = last_sequence
+                self._flush_sequence = None
+            del self._flush_keys[-FLUSH_ROWS:]
             for index_key, entry in batch:
                 if self.pending.get(index_key) is entry:  # Otherwise the key has changed again.
                     del self.pending[index_key]
-            self._in_order = None
+            self._sorted_keys = None
             return not is_done
 
         return committer.submit(job, finish_batch)
 
-    def _begin_sweep(self, sequence: int) -> bool:
+    def _begin_flush(self, sequence: int) -> bool:
         """Start a flush that covers the log up to `sequence`."""
-        self._swept = sequence
-        self.logged = 0
-        self._sweep = sorted(self.pending, reverse=True)
+        self._flush_sequence = sequence
+        self.logged_count = 0
+        self._flush_keys = sorted(self.pending, reverse=True)
         return True
 
-    def _pending_in(self, start: bytes, stop: bytes | None) -> list[bytes]:
-        if self._in_order is None:
-            self._in_order = sorted(self.pending)
-        sorted_keys = self._in_order
+    def _pending_keys_in(self, start: bytes, stop: bytes | None) -> list[bytes]:
+        if self._sorted_keys is None:
+            self._sorted_keys = sorted(self.pending)
+        sorted_keys = self._sorted_keys
         end = len(sorted_keys) if stop is None else bisect_left(sorted_keys, stop)
         return sorted_keys[bisect_left(sorted_keys, start) : end]
 

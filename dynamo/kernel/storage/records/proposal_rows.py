@@ -21,25 +21,25 @@ from dynamo.kernel.storage.row_codec import PROPOSAL
 
 PROPOSALS = "proposals"
 
-DELETED_AT_ONCE = 256
+DELETE_BATCH_ROWS = 256
 
 
-def row_of(bucket_id: bytes, key: bytes) -> bytes:
+def row_key(bucket_id: bytes, key: bytes) -> bytes:
     """Return the row key for a file. `key` may also be that of one of its versions."""
     return blake2b(bucket_id + key.partition(b"\0")[0], digest_size=16).digest()
 
 
 def has_proposal(view: View, bucket_id: bytes, key: bytes) -> bool:
     """Return True if there is a proposal for a file, even a corrupt one."""
-    return view.get(PROPOSALS, row_of(bucket_id, key)) is not None
+    return view.get(PROPOSALS, row_key(bucket_id, key)) is not None
 
 
 def read_proposal(view: View, bucket_id: bytes, key: bytes) -> Proposal | None:
     """Return the proposal for a file, or None. Raises `Corrupt`."""
-    return PROPOSAL.read(view, row_of(bucket_id, key))
+    return PROPOSAL.read(view, row_key(bucket_id, key))
 
 
-def walk(view: View, after: bytes = b"") -> Iterator[tuple[bytes, Proposal | None]]:
+def walk_proposals(view: View, after: bytes = b"") -> Iterator[tuple[bytes, Proposal | None]]:
     """Yield the rows after `after` with their proposals, or with None if they are corrupt."""
     for row, data in view.scan(PROPOSALS, after + b"\0" if after else b""):
         yield row, PROPOSAL.decode_intact(row, data)
@@ -48,7 +48,7 @@ def walk(view: View, after: bytes = b"") -> Iterator[tuple[bytes, Proposal | Non
 def put_proposal(
     txn: Transaction, effects: CommitEffects, old: Proposal | None, new: Proposal
 ) -> None:
-    row = row_of(new.bucket_id, new.key)
+    row = row_key(new.bucket_id, new.key)
     txn.put(PROPOSALS, row, PROPOSAL.encode(row, new))
     update_references(txn, effects, EMPTY if old is None else old.record, new.record)
 
@@ -62,13 +62,13 @@ def close_proposal(
     except Corrupt:
         return  # `dynamo.features.conditional_writes.stale_proposals` finds the row.
     if proposal is not None and proposal.ballot <= decided_ballot:
-        txn.delete(PROPOSALS, row_of(bucket_id, key))
+        txn.delete(PROPOSALS, row_key(bucket_id, key))
         update_references(txn, effects, proposal.record, EMPTY)
 
 
-def delete_some(txn: Transaction, effects: CommitEffects) -> bool:
-    """Delete up to `DELETED_AT_ONCE` proposals. Return False if there were none."""
-    rows = list(islice(walk(txn), DELETED_AT_ONCE))
+def delete_batch(txn: Transaction, effects: CommitEffects) -> bool:
+    """Delete up to `DELETE_BATCH_ROWS` proposals. Return False if there were none."""
+    rows = list(islice(walk_proposals(txn), DELETE_BATCH_ROWS))
     for row, proposal in rows:
         txn.delete(PROPOSALS, row)
         if proposal is None:
@@ -80,6 +80,6 @@ def delete_some(txn: Transaction, effects: CommitEffects) -> bool:
 
 def delete_corrupt(txn: Transaction) -> None:
     """Delete all corrupt proposals. Their chunks remain until a recount."""
-    for row in [row for row, proposal in walk(txn) if proposal is None]:
+    for row in [row for row, proposal in walk_proposals(txn) if proposal is None]:
         txn.delete(PROPOSALS, row)
         actor_epochs.handle_lost_record(txn)

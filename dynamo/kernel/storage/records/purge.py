@@ -26,11 +26,11 @@ from dynamo.kernel.storage.records.record_rows import HELD, RECORDS, delete_reco
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.control_messages import PurgeCandidate
 
-FORGOTTEN_BYTES = 1024 * 1024
+PURGE_BATCH_BYTES = 1024 * 1024
 """Bytes of a bucket's records deleted per job. One record of a huge file can have megabytes."""
 
 
-def can_purge(
+def check_purgeable(
     records: RecordStore, candidates: Sequence[PurgeCandidate], wall_ms: int
 ) -> Deferred[list[bool]]:
     """Return for each tombstone whether this node agrees to purge it.
@@ -41,10 +41,10 @@ def can_purge(
     """
 
     def job(txn: Transaction, effects: CommitEffects) -> list[bool]:
-        targets = hints.all_targets(txn)
+        targets = hints.list_target_ids(txn)
         return [
             not records.buckets.expects_files(candidate[0])
-            and _is_clean(txn, targets, candidate, wall_ms)
+            and _is_safe_to_purge(txn, targets, candidate, wall_ms)
             for candidate in candidates
         ]
 
@@ -60,22 +60,24 @@ def purge_tombstones(
     """
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
-        targets = hints.all_targets(txn)
+        targets = hints.list_target_ids(txn)
         purged_count = 0
         for candidate in candidates:
             bucket_id, key, _ = candidate
-            stored = record_rows.look(txn, RECORDS, bucket_id, key)
+            stored = record_rows.read_stored(txn, RECORDS, bucket_id, key)
             record = stored.record
-            if not record.is_purgeable() or not _is_clean(txn, targets, candidate, None):
+            if not record.is_purgeable() or not _is_safe_to_purge(txn, targets, candidate, None):
                 continue
             if needs_settling(key, record):
-                put_record(txn, effects, RECORDS, bucket_id, key, record, record.settled())
+                put_record(txn, effects, RECORDS, bucket_id, key, record, record.as_settled())
                 continue
             actor_epochs.raise_dot_floor(txn, actor, record)
             if record.is_tombstone():
                 delete_record(txn, effects, RECORDS, bucket_id, key, stored)
             else:
-                put_record(txn, effects, RECORDS, bucket_id, key, record, record.trimmed())
+                put_record(
+                    txn, effects, RECORDS, bucket_id, key, record, record.with_trimmed_context()
+                )
             purged_count += 1
         return purged_count
 
@@ -92,14 +94,14 @@ def needs_settling(key: bytes, record: Record) -> bool:
     return is_file and record.is_tombstone() and not all(v.is_settled for v in record.versions)
 
 
-def _is_clean(
+def _is_safe_to_purge(
     txn: Transaction, targets: Sequence[bytes], candidate: PurgeCandidate, wall_ms: int | None
 ) -> bool:
     """Return True if this node has exactly this tombstone, or nothing, and no hint for the key."""
     bucket_id, key, expected_fingerprint = candidate
     if proposal_rows.has_proposal(txn, bucket_id, key):
         return False  # Without the tombstone, the proposal could be applied again.
-    stored = record_rows.look(txn, RECORDS, bucket_id, key)
+    stored = record_rows.read_stored(txn, RECORDS, bucket_id, key)
     record = stored.record
     if stored.is_corrupt:
         return False
@@ -110,22 +112,24 @@ def _is_clean(
             return False
         if wall_ms is not None and any(wall_ms_of(v.stamp) > wall_ms for v in record.versions):
             return False
-    if txn.get(HELD, row_keys.row(bucket_id, key)) is not None:
+    if txn.get(HELD, row_keys.row_key(bucket_id, key)) is not None:
         return False
     return not hints.has_hint_for(txn, targets, bucket_id, key)
 
 
-Shown = tuple[bytes, bytes, int]
+HandedOverRecord = tuple[bytes, bytes, int]
 """Bucket id, key and fingerprint of a record that all owners of the key are known to have."""
 
 
-def purge_unowned(records: RecordStore, actor: str, handed_over: Sequence[Shown]) -> Deferred[int]:
+def purge_unowned(
+    records: RecordStore, actor: str, handed_over: Sequence[HandedOverRecord]
+) -> Deferred[int]:
     """Delete handed-over records unless they have changed. Fires with the number deleted."""
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
         purged_count = 0
         for bucket_id, key, expected_fingerprint in handed_over:
-            stored = record_rows.look(txn, RECORDS, bucket_id, key)
+            stored = record_rows.read_stored(txn, RECORDS, bucket_id, key)
             record = stored.record
             if stored.is_corrupt or not record.has_history():
                 continue
@@ -139,43 +143,45 @@ def purge_unowned(records: RecordStore, actor: str, handed_over: Sequence[Shown]
     return records.submit(job, frees_space=True)
 
 
-def forget_bucket(
+def purge_bucket_records(
     records: RecordStore,
     bucket_id: bytes,
     *,
-    since: int = 0,
-    others: Sequence[str] = (),
+    since_stamp: int = 0,
+    other_nodes: Sequence[str] = (),
     limit: int = 256,
 ) -> Deferred[int]:
     """Delete up to `limit` keys of a purged bucket. Fires with the number deleted.
 
     No new actor epoch is needed, because the bucket id is never reused. Tombstones are kept as
-    hints for existing hint targets, and for `others` if newer than `since`.
+    hints for existing hint targets, and for `other_nodes` if newer than `since_stamp`.
     """
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
         rows = []
-        targets = hints.all_targets(txn)
+        targets = hints.list_target_ids(txn)
         batch_bytes = 0
-        for key, data in row_keys.walk(txn, RECORDS, bucket_id):
+        for key, data in row_keys.walk_keys(txn, RECORDS, bucket_id):
             rows.append((key, data))
             batch_bytes += len(data)
-            if len(rows) >= limit or batch_bytes > FORGOTTEN_BYTES:
+            if len(rows) >= limit or batch_bytes > PURGE_BATCH_BYTES:
                 break
         for key, data in rows:
-            stored = record_rows.decode(RECORDS, row_keys.row(bucket_id, key), data)
+            stored = record_rows.decode_stored(RECORDS, row_keys.row_key(bucket_id, key), data)
             if stored.is_unmarked:
                 actor_epochs.handle_lost_record(txn)
             if not stored.is_corrupt and stored.record.is_tombstone():
-                late_targets = others if stored.record.newest_stamp() > since else ()
-                _hold_tombstone(txn, effects, bucket_id, key, stored.record, targets, late_targets)
+                late_targets = other_nodes if stored.record.newest_stamp() > since_stamp else ()
+                _keep_tombstone_hints(
+                    txn, effects, bucket_id, key, stored.record, targets, late_targets
+                )
             delete_record(txn, effects, RECORDS, bucket_id, key, stored)
         return len(rows)
 
     return records.submit(job, frees_space=True)
 
 
-def _hold_tombstone(
+def _keep_tombstone_hints(
     txn: Transaction,
     effects: CommitEffects,
     bucket_id: bytes,
@@ -192,5 +198,5 @@ def _hold_tombstone(
     for name in late_targets:
         hints.put_hint(txn, effects, name, bucket_id, key)
     if late_targets or hints.has_hint_for(txn, targets, bucket_id, key):
-        fallback = record_rows.look(txn, HELD, bucket_id, key).record
+        fallback = record_rows.read_stored(txn, HELD, bucket_id, key).record
         put_record(txn, effects, HELD, bucket_id, key, fallback, fallback.merge(record))

@@ -17,14 +17,14 @@ from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import (
     HELD,
     RECORDS,
-    look,
     put_corrupted_row,
     put_record,
-    require,
+    read_stored,
+    require_intact,
     restore_row,
 )
 
-Merging = tuple[bytes, bytes, Record, bool]
+MergeRequest = tuple[bytes, bytes, Record, bool]
 """The arguments of one merge: bucket id, key, record, and `latest`."""
 
 # A client's write.
@@ -37,11 +37,11 @@ def load_for_write(
 
     An unrecoverable row is replaced by whatever was merged into it since the corruption.
     """
-    stored = look(txn, table, bucket_id, key)
+    stored = read_stored(txn, table, bucket_id, key)
     if stored.is_unrecoverable:
         restore_row(txn, effects, table, bucket_id, key, stored, stored.record)
-        stored = look(txn, table, bucket_id, key)
-    return require(stored, key)
+        stored = read_stored(txn, table, bucket_id, key)
+    return require_intact(stored, key)
 
 
 def write_version(
@@ -59,7 +59,7 @@ def write_version(
 
     Raises `TooManyVersions` if the record would grow beyond its size limit.
     """
-    bounds = actor_epochs.next_signature(txn, actor, record.context, context or {})
+    bounds = actor_epochs.next_dot_bounds(txn, actor, record.context, context or {})
     new_record = record.put(
         draft,
         actor=bounds.actor,
@@ -72,7 +72,7 @@ def write_version(
     )
     check_growth(record, new_record)
     counter = new_record.context.get(bounds.actor, 0)
-    if counter > bounds.given or bounds.given == actor_epochs.GIVEN_UNKNOWN:
+    if counter > bounds.issued_bound or bounds.issued_bound == actor_epochs.ISSUED_BOUND_UNKNOWN:
         actor_epochs.raise_issued_bound(txn, counter)
     return new_record
 
@@ -91,16 +91,16 @@ def make_lost_tombstone(txn: Transaction, table: str, row: bytes, actor: str, st
 # A record from another node.
 
 
-def merge(
+def merge_record(
     txn: Transaction,
     effects: CommitEffects,
     chunks: Chunks,
-    request: Merging,
+    request: MergeRequest,
     lost_chunks: Collection[bytes] = (),
 ) -> Record:
     """Merge a record into the owned one, and return the result. `lost_chunks` may be missing."""
     bucket_id, key, record, latest = request
-    stored = look(txn, RECORDS, bucket_id, key)
+    stored = read_stored(txn, RECORDS, bucket_id, key)
     old = stored.record
     new = old.merge(record, latest=latest)
     if stored.is_corrupt:
@@ -117,18 +117,18 @@ def merge(
     return new
 
 
-def hold(
-    txn: Transaction, effects: CommitEffects, chunks: Chunks, request: Merging, target: str
+def store_fallback(
+    txn: Transaction, effects: CommitEffects, chunks: Chunks, request: MergeRequest, target: str
 ) -> Record:
     """Store a fallback replica and a hint for `target`. Return the record to be handed off."""
     bucket_id, key, record, latest = request
-    owned = look(txn, RECORDS, bucket_id, key)
+    owned = read_stored(txn, RECORDS, bucket_id, key)
     if not owned.is_corrupt and owned.record.covers(record, latest=latest):
         # A hint is delivered with the owned record, so a second copy is not needed.
         hints.put_hint(txn, effects, target, bucket_id, key)
         track_incoming_chunks(effects, record.versions, owned.record)
         return owned.record
-    stored = look(txn, HELD, bucket_id, key)
+    stored = read_stored(txn, HELD, bucket_id, key)
     old = stored.record
     new = old.merge(record, latest=latest)
     if not new.has_same_versions(old) or stored.is_unmarked:
@@ -146,25 +146,27 @@ def hold(
 # Records of deleted buckets, which accept no new versions.
 
 
-def merge_late(txn: Transaction, effects: CommitEffects, request: Merging) -> Record:
+def merge_into_purged(txn: Transaction, effects: CommitEffects, request: MergeRequest) -> Record:
     """Merge a tombstone into a deleted bucket, so that the file is not moved to its successor."""
     bucket_id, key, record, latest = request
     if record.is_tombstone():
         for table in (RECORDS, HELD):
-            stored = look(txn, table, bucket_id, key)
+            stored = read_stored(txn, table, bucket_id, key)
             if stored.record.has_history() and not stored.is_corrupt:
                 new = stored.record.merge(record, latest=latest and table == RECORDS)
                 put_record(txn, effects, table, bucket_id, key, stored.record, new)
     return EMPTY
 
 
-def hold_late(txn: Transaction, effects: CommitEffects, request: Merging, target: str) -> Record:
+def hint_for_purged(
+    txn: Transaction, effects: CommitEffects, request: MergeRequest, target: str
+) -> Record:
     """Store only a hint for a key of a deleted bucket, if this node owns a record of it.
 
     The hint indicates that the record may belong to the bucket's successor.
     """
     bucket_id, key, record, _ = request
     track_incoming_chunks(effects, record.versions, EMPTY)
-    if look(txn, RECORDS, bucket_id, key).record.has_history():
+    if read_stored(txn, RECORDS, bucket_id, key).record.has_history():
         hints.put_hint(txn, effects, target, bucket_id, key)
     return EMPTY

@@ -24,7 +24,7 @@ from dynamo.kernel.model.chunk_spans import ChunkList, chunks_in
 from dynamo.kernel.model.record import EMPTY, Record, RecordId
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.engine import Engine, View
-from dynamo.kernel.storage.disk.preloader import NOTED_S, Preloader
+from dynamo.kernel.storage.disk.preloader import CACHE_HIT_MAX_S, Preloader
 from dynamo.kernel.storage.records import bodies, bucket_sizes, fragment_rows, record_rows, row_keys
 from dynamo.kernel.storage.records.bucket_sizes import BucketSize
 from dynamo.kernel.storage.records.hints import HintStore
@@ -41,7 +41,7 @@ _decode_owned = RECORD_ROWS[RECORDS].decode_brief
 
 
 @attrs.define(eq=False)
-class BegunRead:
+class PrefetchedRead:
     """A read whose record is loaded and whose body is being prefetched."""
 
     _engine: Engine
@@ -50,19 +50,19 @@ class BegunRead:
     _record: Record
     """The record without its bodies."""
 
-    _body: int
+    _prefetch_token: int
     """The engine's handle for the prefetch."""
 
-    _began: float
+    _started_at: float
 
     def finish(self) -> Record:
         """Return the record with its bodies. Wait for the disk if necessary.
 
         Raises `Corrupt` if the body is damaged, or was deleted in the meantime.
         """
-        has_ended = self._engine.has_read(self._body)
-        record = bodies.join(self._engine.view(), RECORDS, self._row, self._record)
-        self._preloader.note_background_read(self._began, has_ended)
+        has_ended = self._engine.poll_prefetch(self._prefetch_token)
+        record = bodies.join_bodies(self._engine.view(), RECORDS, self._row, self._record)
+        self._preloader.record_prefetch(self._started_at, has_ended)
         return record
 
 
@@ -118,7 +118,7 @@ class RecordReader:
         bucket_id: bytes,
         key: bytes,
         *,
-        whole: bool = True,
+        with_body: bool = True,
         replaces: bool = False,
         brief: bool = False,
     ) -> Record | Deferred[Record]:
@@ -129,42 +129,42 @@ class RecordReader:
 
         def read(_: None = None) -> Record:
             if replaces:
-                return self.read_replaced(bucket_id, key, whole=whole)[0]
-            return self.read(bucket_id, key, whole=whole, brief=brief)
+                return self.read_replaced(bucket_id, key, with_body=with_body)[0]
+            return self.read(bucket_id, key, with_body=with_body, brief=brief)
 
-        if self._would_wait(bucket_id, key, whole):
-            return self.load([(bucket_id, key)], whole=whole).addCallback(read)
+        if self._would_block(bucket_id, key, with_body):
+            return self.preload([(bucket_id, key)], with_body=with_body).addCallback(read)
         return read()
 
     def when_loaded(
         self, record_ids: Sequence[RecordId], callback: Callable[[], T]
     ) -> T | Deferred[T]:
         """Call `callback` once the metadata of these records can be read without blocking."""
-        if self._would_wait(*record_ids[0], False):
-            return self.load(record_ids, whole=False).addCallback(lambda _: callback())
+        if self._would_block(*record_ids[0], False):
+            return self.preload(record_ids, with_body=False).addCallback(lambda _: callback())
         return callback()
 
     async def wait_until_loaded(self, bucket_id: bytes, key: bytes) -> None:
         """Wait until a record's metadata can be read without blocking."""
-        if self._would_wait(bucket_id, key, False):
-            await self.load([(bucket_id, key)], whole=False)
+        if self._would_block(bucket_id, key, False):
+            await self.preload([(bucket_id, key)], with_body=False)
 
     def read_if_loaded(self, bucket_id: bytes, key: bytes) -> Record:
         """Return a record's metadata, or `EMPTY` if reading would block. Raises `Corrupt`."""
-        if self._would_wait(bucket_id, key, False):
+        if self._would_block(bucket_id, key, False):
             return EMPTY
-        return self.read(bucket_id, key, whole=False)
+        return self.read(bucket_id, key, with_body=False)
 
-    def begin_read(self, bucket_id: bytes, key: bytes) -> BegunRead | None:
+    def prefetch(self, bucket_id: bytes, key: bytes) -> PrefetchedRead | None:
         """Read a record and prefetch its body, to overlap disk I/O with requests to replicas.
 
         Return None if the body is cached or the disk is slow. Use `fetch` in that case.
         """
         preloader = self.preloader
-        is_worthwhile = preloader.looks_left > 0 and preloader.is_disk_read
+        is_worthwhile = preloader.prefetch_budget > 0 and preloader.has_recent_miss
         if not is_worthwhile or preloader.is_needed or self.hints.has_any():
             return None
-        row = row_keys.row(bucket_id, key)
+        row = row_keys.row_key(bucket_id, key)
         started_at = preloader.seconds()
         try:
             record = load_row(self.engine.view_in_place(), RECORDS, row, key, brief=True)
@@ -172,19 +172,20 @@ class RecordReader:
             return None  # An ordinary read reports this.
         if any(version.chunk_size for version in record.versions):
             return None
-        body_rows = [body_row for body_row, _ in bodies.stored_apart(RECORDS, row, record)]
+        body_rows = [body_row for body_row, _ in bodies.list_body_rows(RECORDS, row, record)]
         token = max(
-            [self.engine.begin_read(bodies.BODIES, body_row) for body_row in body_rows], default=0
+            [self.engine.prefetch_value(bodies.BODIES, body_row) for body_row in body_rows],
+            default=0,
         )
         now = preloader.seconds()
-        if now - started_at > NOTED_S:
-            preloader.note_read(started_at)  # Index pages were not cached.
+        if now - started_at > CACHE_HIT_MAX_S:
+            preloader.record_read(started_at)  # Index pages were not cached.
         if not token:
-            preloader.looks_left -= 1
+            preloader.prefetch_budget -= 1
             return None
-        return BegunRead(self.engine, preloader, row, record, token, now)
+        return PrefetchedRead(self.engine, preloader, row, record, token, now)
 
-    def _would_wait(self, bucket_id: bytes, key: bytes, with_body: bool) -> bool:
+    def _would_block(self, bucket_id: bytes, key: bytes, with_body: bool) -> bool:
         """Return True if `read` would probably block on a slow disk.
 
         Record rows share pages and are usually cached, whereas bodies have their own pages.
@@ -196,13 +197,13 @@ class RecordReader:
         if not with_body:
             return False
         view = self.engine.view_in_place()
-        row = row_keys.row(bucket_id, key)
+        row = row_keys.row_key(bucket_id, key)
         for table in self._tables():
             try:
                 record = load_row(view, table, row, key, brief=True)
             except Corrupt:
                 continue  # The caller reports this when it reads the record.
-            for body_row, size in bodies.stored_apart(table, row, record):
+            for body_row, size in bodies.list_body_rows(table, row, record):
                 if not self.engine.has_loaded(bodies.BODIES, body_row, size):
                     return True
         return False
@@ -210,28 +211,30 @@ class RecordReader:
     # Reads in the calling thread.
 
     def read(
-        self, bucket_id: bytes, key: bytes, *, whole: bool = True, brief: bool = False
+        self, bucket_id: bytes, key: bytes, *, with_body: bool = True, brief: bool = False
     ) -> Record:
-        """Return a key's record, or `EMPTY`, with content only if `whole`. Raises `Corrupt`."""
+        """Return a key's record, or `EMPTY`, with content only if `with_body`. Raises `Corrupt`."""
         started_at = self.preloader.seconds()
         try:
             view = self.engine.view_in_place()
-            row = row_keys.row(bucket_id, key)
-            record = load_row(view, RECORDS, row, key, brief or not whole)
-            if whole:
-                record = bodies.join(view, RECORDS, row, record)
+            row = row_keys.row_key(bucket_id, key)
+            record = load_row(view, RECORDS, row, key, brief or not with_body)
+            if with_body:
+                record = bodies.join_bodies(view, RECORDS, row, record)
             if self.hints.has_any():
-                fallback = load_row(view, HELD, row, key, brief or not whole)
+                fallback = load_row(view, HELD, row, key, brief or not with_body)
                 if fallback.has_history():
-                    fallback = bodies.join(view, HELD, row, fallback) if whole else fallback
-                    record = self._join(bucket_id, record, fallback)
+                    fallback = (
+                        bodies.join_bodies(view, HELD, row, fallback) if with_body else fallback
+                    )
+                    record = self._merge_fallback(bucket_id, record, fallback)
         except Corrupt:
             self.request_repair(bucket_id, key)
             raise
-        if not whole:
+        if not with_body:
             record = record.strip()
-        if self.preloader.seconds() - started_at > NOTED_S:
-            self.preloader.note_read(started_at, bodies.pages(record))
+        if self.preloader.seconds() - started_at > CACHE_HIT_MAX_S:
+            self.preloader.record_read(started_at, bodies.count_pages(record))
         return record
 
     def chunks_of(
@@ -242,10 +245,10 @@ class RecordReader:
         Raises `MissingChunks` if the version is not here, and `Corrupt`.
         """
         view = self.engine.view_in_place()
-        row = row_keys.row(bucket_id, key)
+        row = row_keys.row_key(bucket_id, key)
         for table in self._tables():
             data = view.get(table, row) or b""
-            if outline := RECORD_ROWS[table].outline(row, data):
+            if outline := RECORD_ROWS[table].read_summary(row, data):
                 chunk_list = outline.chunks_of(
                     memoryview(data)[SEAL_BYTES:], version_id, start, stop
                 )
@@ -254,14 +257,14 @@ class RecordReader:
         return chunks_in(self.read(bucket_id, key), version_id)
 
     def read_replaced(
-        self, bucket_id: bytes, key: bytes, *, whole: bool = True
+        self, bucket_id: bytes, key: bytes, *, with_body: bool = True
     ) -> tuple[Record, bool]:
         """Return the record that a write replaces, and whether it is unrecoverably corrupt.
 
         In that case the record has only later merges. Raises `Corrupt` if repair is still possible.
         """
         try:
-            return self.read(bucket_id, key, whole=whole), False
+            return self.read(bucket_id, key, with_body=with_body), False
         except Corrupt:
             view = self.engine.view()
             record = EMPTY
@@ -269,20 +272,20 @@ class RecordReader:
                 stored = record_rows.read_verified(view, table, bucket_id, key)
                 if stored.is_corrupt and not stored.is_unrecoverable:
                     raise
-                record = self._join(bucket_id, record, stored.record)
-            return record if whole else record.strip(), True
+                record = self._merge_fallback(bucket_id, record, stored.record)
+            return record if with_body else record.strip(), True
 
     def read_owned_and_held(
-        self, bucket_id: bytes, key: bytes, *, whole: bool = True
+        self, bucket_id: bytes, key: bytes, *, with_body: bool = True
     ) -> tuple[Record, Record, tuple[str, ...]]:
-        """Return a key's owned record, fallback replica and hint targets. `whole` adds content."""
+        """Return a key's owned record, fallback replica and hint targets. `with_body` adds content."""
         view = self.engine.view()
-        row = row_keys.row(bucket_id, key)
+        row = row_keys.row_key(bucket_id, key)
         owned = load_row(view, RECORDS, row, key)
         fallback = load_row(view, HELD, row, key)
-        if whole:
-            owned = bodies.join(view, RECORDS, row, owned)
-            fallback = bodies.join(view, HELD, row, fallback)
+        if with_body:
+            owned = bodies.join_bodies(view, RECORDS, row, owned)
+            fallback = bodies.join_bodies(view, HELD, row, fallback)
         else:
             owned = owned.strip()
             fallback = fallback.strip()
@@ -309,16 +312,16 @@ class RecordReader:
         decode: Callable[[bytes, Any], Record]
         if self.hints.has_any():
             rows = row_keys.walk_tables(view, TABLES, bucket_id, start)
-            decode = partial(self._join_rows, bucket_id)
+            decode = partial(self._merge_rows, bucket_id)
         else:  # Fast path without fallback replicas.
-            rows = row_keys.walk(view, RECORDS, bucket_id, start)
+            rows = row_keys.walk_keys(view, RECORDS, bucket_id, start)
             decode = _decode_owned
         row_data: Any
         for key, row_data in rows:
             if not key.startswith(prefix):
                 return
             try:
-                record = decode(row_keys.row(bucket_id, key), row_data)
+                record = decode(row_keys.row_key(bucket_id, key), row_data)
             except Corrupt:
                 if corrupt_keys is None:
                     self.request_repair(bucket_id, key)
@@ -327,12 +330,12 @@ class RecordReader:
                 record = EMPTY
             yield key, record
 
-    def _join_rows(self, bucket_id: bytes, row: bytes, rows_by_table: dict[str, bytes]) -> Record:
+    def _merge_rows(self, bucket_id: bytes, row: bytes, rows_by_table: dict[str, bytes]) -> Record:
         """Decode and merge a key's rows, given by table."""
         records = [
             RECORD_ROWS[table].decode_brief(row, data) for table, data in rows_by_table.items()
         ]
-        return self._join(bucket_id, *records) if len(records) > 1 else records[0]
+        return self._merge_fallback(bucket_id, *records) if len(records) > 1 else records[0]
 
     def rows_to_send(
         self, record_ids: Sequence[tuple[bytes, bytes]], bytes_max: int
@@ -344,7 +347,7 @@ class RecordReader:
         rows: list[bytes] = []
         total_bytes = 0
         for bucket_id, key in record_ids:
-            rows.append(self._row_to_send(row_keys.row(bucket_id, key)))
+            rows.append(self._row_to_send(row_keys.row_key(bucket_id, key)))
             total_bytes += len(rows[-1])
             if total_bytes >= bytes_max:
                 break
@@ -354,20 +357,22 @@ class RecordReader:
         view = self.engine.view()
         data = view.get(RECORDS, row) or b""
         record = record_rows.decode_owned(row, data)
-        if not bodies.is_separated(record):
+        if not bodies.has_body_rows(record):
             return data
         try:
-            return RECORD_ROWS[RECORDS].encode_to_send(row, bodies.join(view, RECORDS, row, record))
+            return RECORD_ROWS[RECORDS].encode_to_send(
+                row, bodies.join_bodies(view, RECORDS, row, record)
+            )
         except Corrupt:
             return CORRUPT_ROW
 
     def totals(self) -> tuple[int, int]:
         """Return the number of owned keys with a live version, and the bytes of their versions."""
-        return bucket_sizes.totals(self.engine.view())
+        return bucket_sizes.read_totals(self.engine.view())
 
     def is_empty(self) -> bool:
         """Return True if this node has no owned key with a live version, and no fragment."""
-        return not (self.totals()[0] or fragment_rows.bucket_ids(self.engine.view()))
+        return not (self.totals()[0] or fragment_rows.list_bucket_ids(self.engine.view()))
 
     def bucket_sizes(self) -> dict[bytes, BucketSize]:
         return bucket_sizes.read_sizes(self.engine.view())
@@ -386,8 +391,8 @@ class RecordReader:
 
     # Preloading in another thread. Background tasks always preload, because they read cold data.
 
-    def load(
-        self, record_ids: Iterable[RecordId], *, whole: bool = True, bytes_max: int = 0
+    def preload(
+        self, record_ids: Iterable[RecordId], *, with_body: bool = True, bytes_max: int = 0
     ) -> Deferred[None]:
         """Preload records into the page cache, stopping after files of `bytes_max` bytes if
         given."""
@@ -397,31 +402,33 @@ class RecordReader:
             for bucket_id, key in record_ids:
                 # A corrupt record is noticed when the caller reads it.
                 with suppress(Corrupt):
-                    total_bytes += self._load(bucket_id, key, whole)
+                    total_bytes += self._preload_record(bucket_id, key, with_body)
                 if bytes_max and total_bytes >= bytes_max:
                     return
 
         return self.preloader.load(read)
 
-    def load_range(self, bucket_id: bytes, after: bytes, limit: int) -> Deferred[None]:
+    def preload_range(self, bucket_id: bytes, after: bytes, limit: int) -> Deferred[None]:
         """Preload the next `limit` records for `scan`, and one more for its lookahead."""
 
         def read() -> None:
             view = self.engine.view()
             for table in TABLES:
-                deque(islice(row_keys.walk(view, table, bucket_id, after), limit + 1), maxlen=0)
+                deque(
+                    islice(row_keys.walk_keys(view, table, bucket_id, after), limit + 1), maxlen=0
+                )
 
         return self.preloader.load(read)
 
-    def _load(self, bucket_id: bytes, key: bytes, with_body: bool) -> int:
+    def _preload_record(self, bucket_id: bytes, key: bytes, with_body: bool) -> int:
         """Read a record in the calling thread. Return the size of its versions."""
         view = self.engine.view_in_place()
-        row = row_keys.row(bucket_id, key)
+        row = row_keys.row_key(bucket_id, key)
         size = 0
         for table in self._tables():
             record = self.preloader.read_index(partial(load_row, view, table, row, key, brief=True))
             size += sum(version.size for version in record.versions)
-            for body_row, _ in bodies.stored_apart(table, row, record) if with_body else ():
+            for body_row, _ in bodies.list_body_rows(table, row, record) if with_body else ():
                 self.engine.load(bodies.BODIES, body_row)
         return size
 
@@ -429,5 +436,5 @@ class RecordReader:
         """Return the tables that may have the record of a key."""
         return TABLES if self.hints.has_any() else TABLES[:1]
 
-    def _join(self, bucket_id: bytes, owned: Record, fallback: Record) -> Record:
+    def _merge_fallback(self, bucket_id: bytes, owned: Record, fallback: Record) -> Record:
         return owned.merge_own(fallback, may_be_latest=self.buckets.may_keep_latest(bucket_id))

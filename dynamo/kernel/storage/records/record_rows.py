@@ -33,7 +33,7 @@ from dynamo.kernel.storage.records import (
 from dynamo.kernel.storage.records.chunk_references import update_references
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.row_codec import (
-    BROKEN_FORMAT,
+    CORRUPTED_FORMAT,
     CORRUPTED_ROWS,
     PACKED_FORMAT,
     RECORD_ROWS,
@@ -69,7 +69,7 @@ class StoredRecord(msgspec.Struct, frozen=True, gc=False):
         return self.corrupt_bytes is not None
 
 
-NOTHING = StoredRecord(EMPTY)
+NO_ROW = StoredRecord(EMPTY)
 """The content of a key without a row."""
 
 
@@ -85,22 +85,22 @@ def load_row(view: View, table: str, row: bytes, key: bytes, brief: bool = False
     try:
         return codec.decode_brief(row, data) if brief else codec.decode(row, data)
     except Corrupt:
-        return require(decode(table, row, data), key)
+        return require_intact(decode_stored(table, row, data), key)
 
 
 def load_owned(view: View, bucket_id: bytes, key: bytes) -> Record:
     """Return the owned record of a key, or `EMPTY`. Raises `Corrupt`."""
-    return load_row(view, RECORDS, row_keys.row(bucket_id, key), key)
+    return load_row(view, RECORDS, row_keys.row_key(bucket_id, key), key)
 
 
-def look(view: View, table: str, bucket_id: bytes, key: bytes) -> StoredRecord:
+def read_stored(view: View, table: str, bucket_id: bytes, key: bytes) -> StoredRecord:
     """Return the content of a key's row, corrupt or not."""
-    row = row_keys.row(bucket_id, key)
+    row = row_keys.row_key(bucket_id, key)
     data = view.get(table, row)
     if data is None:
-        return NOTHING
-    stored = decode(table, row, data)
-    is_suspect = stored.is_corrupt or bodies.is_separated(stored.record)
+        return NO_ROW
+    stored = decode_stored(table, row, data)
+    is_suspect = stored.is_corrupt or bodies.has_body_rows(stored.record)
     if is_suspect and (verdict := verdicts.read_verdict(view, table, bucket_id, key)):
         stored = check_bodies(view, table, bucket_id, key, stored)
         if stored.is_corrupt and verdict == verdicts.UNRECOVERABLE:
@@ -108,10 +108,10 @@ def look(view: View, table: str, bucket_id: bytes, key: bytes) -> StoredRecord:
     return stored
 
 
-def decode(table: str, row: bytes, data: bytes) -> StoredRecord:
+def decode_stored(table: str, row: bytes, data: bytes) -> StoredRecord:
     """Decode a record row, flagging corruption instead of raising."""
     try:
-        if data[:1] == BROKEN_FORMAT:
+        if data[:1] == CORRUPTED_FORMAT:
             corrupted_row = CORRUPTED_ROWS[table].decode(row, data)
             return StoredRecord(
                 corrupted_row.known,
@@ -130,23 +130,23 @@ def decode_owned(row: bytes, data: bytes) -> Record:
 
 def read_verified(view: View, table: str, bucket_id: bytes, key: bytes) -> StoredRecord:
     """Return the content of a key's row. The row also counts as corrupt if a body is."""
-    return check_bodies(view, table, bucket_id, key, look(view, table, bucket_id, key))
+    return check_bodies(view, table, bucket_id, key, read_stored(view, table, bucket_id, key))
 
 
 def check_bodies(
     view: View, table: str, bucket_id: bytes, key: bytes, stored: StoredRecord
 ) -> StoredRecord:
     """Verify a record's bodies. Return `stored`, or a corrupt `StoredRecord` if one is damaged."""
-    row = row_keys.row(bucket_id, key)
+    row = row_keys.row_key(bucket_id, key)
     try:
         if not stored.is_corrupt:
-            bodies.join(view, table, row, stored.record)
+            bodies.join_bodies(view, table, row, stored.record)
     except Corrupt:
         return StoredRecord(EMPTY, view.get(table, row), is_unmarked=True)
     return stored
 
 
-def require(stored: StoredRecord, key: bytes) -> Record:
+def require_intact(stored: StoredRecord, key: bytes) -> Record:
     """Return the stored record, or raise `Corrupt`."""
     if stored.is_corrupt:
         raise corrupt_record(key)
@@ -171,20 +171,26 @@ def put_record(
 ) -> None:
     """Replace the record in an intact row and update the indexes."""
     write_row(txn, effects, table, bucket_id, key, old, new)
-    _index(txn, effects, table, bucket_id, key, old, new)
+    _update_indexes(txn, effects, table, bucket_id, key, old, new)
 
 
 def mark_coded(
-    txn: Transaction, effects: CommitEffects, bucket_id: bytes, key: bytes, ids: Container[str]
+    txn: Transaction,
+    effects: CommitEffects,
+    bucket_id: bytes,
+    key: bytes,
+    version_ids: Container[str],
 ) -> tuple[Record, Record]:
     """Flag versions as erasure-coded and release their chunks. Return the old and new record.
 
     The file is logically unchanged, so indexes and hooks are not updated.
     """
-    stored = look(txn, RECORDS, bucket_id, key)
+    stored = read_stored(txn, RECORDS, bucket_id, key)
     old = stored.record
     replace = msgspec.structs.replace
-    versions = [replace(v, coded=True) if v.id in ids and v.chunks else v for v in old.versions]
+    versions = [
+        replace(v, coded=True) if v.id in version_ids and v.chunks else v for v in old.versions
+    ]
     new = old if stored.is_corrupt else replace(old, versions=tuple(versions))
     if new != old:
         write_row(txn, effects, RECORDS, bucket_id, key, old, new)
@@ -200,12 +206,14 @@ def delete_record(
     stored: StoredRecord,
 ) -> None:
     """Delete a row, corrupt or not."""
-    row = row_keys.row(bucket_id, key)
+    row = row_keys.row_key(bucket_id, key)
     update_references(txn, effects, stored.record, EMPTY)
     txn.delete(table, row)
-    for body_row, _ in bodies.stored_apart(table, row, stored.record):
+    for body_row, _ in bodies.list_body_rows(table, row, stored.record):
         txn.delete(bodies.BODIES, body_row)
-    _index(txn, effects, table, bucket_id, key, None if stored.is_corrupt else stored.record, EMPTY)
+    _update_indexes(
+        txn, effects, table, bucket_id, key, None if stored.is_corrupt else stored.record, EMPTY
+    )
 
 
 def restore_row(
@@ -218,10 +226,10 @@ def restore_row(
     new: Record,
 ) -> None:
     """Replace a corrupt row by an intact record."""
-    note_damage(txn, effects, table, bucket_id, key, stored)
+    record_damage(txn, effects, table, bucket_id, key, stored)
     verdicts.put_verdict(txn, table, bucket_id, key, verdicts.INTACT)
     write_row(txn, effects, table, bucket_id, key, stored.record, new)
-    _index(txn, effects, table, bucket_id, key, None, new)
+    _update_indexes(txn, effects, table, bucket_id, key, None, new)
 
 
 def put_corrupted_row(
@@ -235,16 +243,16 @@ def put_corrupted_row(
 ) -> None:
     """Replace a corrupt row by a `CorruptedRow` with `record`."""
     assert stored.corrupt_bytes is not None
-    row = row_keys.row(bucket_id, key)
-    note_damage(txn, effects, table, bucket_id, key, stored)
+    row = row_keys.row_key(bucket_id, key)
+    record_damage(txn, effects, table, bucket_id, key, stored)
     corrupt_bytes = stored.corrupt_bytes[:CORRUPT_BYTES_MAX]
     corrupted_row = CorruptedRow(record, corrupt_bytes, stored.is_unrecoverable)
     txn.put(table, row, CORRUPTED_ROWS[table].encode(row, corrupted_row))
     update_references(txn, effects, stored.record, record)
-    effects.unindexed.append((bucket_id, key, None, record))
+    effects.unindexed_changes.append((bucket_id, key, None, record))
 
 
-def note_damage(
+def record_damage(
     txn: Transaction,
     effects: CommitEffects,
     table: str,
@@ -256,7 +264,7 @@ def note_damage(
     if stored.is_unmarked:
         actor_epochs.handle_lost_record(txn)
         if not verdicts.read_verdict(txn, table, bucket_id, key):
-            effects.broken.append((table, bucket_id, key))
+            effects.corrupt_rows.append((table, bucket_id, key))
 
 
 def write_row(
@@ -269,16 +277,16 @@ def write_row(
     new: Record,
 ) -> None:
     """Store a record and its bodies, and count its chunk references, but update no index."""
-    row = row_keys.mark(txn, table, bucket_id, key)
-    row_record = bodies.separate(txn, table, row, old, new)
+    row = row_keys.put_markers(txn, table, bucket_id, key)
+    row_record = bodies.separate_bodies(txn, table, row, old, new)
     row_format = (
-        PACKED_FORMAT if row_record is not new and bodies.is_separated(row_record) else ROW_FORMAT
+        PACKED_FORMAT if row_record is not new and bodies.has_body_rows(row_record) else ROW_FORMAT
     )
     txn.put(table, row, RECORD_ROWS[table].encode(row, row_record, row_format))
     update_references(txn, effects, old, new)
 
 
-def _index(
+def _update_indexes(
     txn: Transaction,
     effects: CommitEffects,
     table: str,
@@ -292,11 +300,11 @@ def _index(
     `old` is None if the row was corrupt. Its size is not known then, so a recount is due.
     """
     if table != RECORDS:
-        effects.unindexed.append((bucket_id, key, old, new))
+        effects.unindexed_changes.append((bucket_id, key, old, new))
         return
     key_index.update_index(effects, bucket_id, key, old, new)
-    effects.changed.append((bucket_id, key, old, new))
-    tombstone_index.note(txn, bucket_id, key, old, new)
+    effects.record_changes.append((bucket_id, key, old, new))
+    tombstone_index.update_tombstone_index(txn, bucket_id, key, old, new)
     if old is None:
         actor_epochs.request_recount(txn)
     else:

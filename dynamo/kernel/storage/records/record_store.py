@@ -34,7 +34,7 @@ from dynamo.kernel.storage.records import (
     row_keys,
     unused_chunks,
 )
-from dynamo.kernel.storage.records.chunk_pins import ChunkUses
+from dynamo.kernel.storage.records.chunk_pins import ChunkPins
 from dynamo.kernel.storage.records.chunk_references import (
     has_many_chunks,
     require_chunks,
@@ -48,7 +48,7 @@ from dynamo.kernel.storage.records.hooks import CommitHook
 from dynamo.kernel.storage.records.key_index import KeyIndex
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_jobs import (
-    Merging,
+    MergeRequest,
     load_for_write,
     make_lost_tombstone,
     write_version,
@@ -65,7 +65,7 @@ from dynamo.kernel.storage.row_codec import Hint
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
 
-CROWDED_MAX = 1000
+SIBLING_COUNTS_MAX = 1000
 """Maximum number of tracked records with many siblings."""
 
 _CHUNKS = attrgetter("chunks")
@@ -83,7 +83,7 @@ class RecordStore(RecordReader):
     committer: GroupCommitter
     chunks: Chunks
 
-    observe: Callable[[int], None]
+    observe_stamp: Callable[[int], None]
     """Advances the hybrid logical clock to the timestamp of an incoming version."""
 
     merkle_index: MerkleIndex
@@ -95,7 +95,7 @@ class RecordStore(RecordReader):
     hooks: list[CommitHook] = attrs.field(factory=list, init=False)
     """Commit hooks, which features register before the node starts."""
 
-    seen: WatermarkStore = attrs.field(factory=WatermarkStore)
+    watermarks: WatermarkStore = attrs.field(factory=WatermarkStore)
     """The highest commit number seen of each other member."""
 
     watches: KeyWatches = attrs.field(factory=KeyWatches)
@@ -104,36 +104,36 @@ class RecordStore(RecordReader):
     in_flight: WorkInFlight = attrs.field(factory=WorkInFlight)
     """In-flight operations that carry records, which purges and ring changes wait for."""
 
-    uses: ChunkUses = attrs.field(factory=ChunkUses)
+    pins: ChunkPins = attrs.field(factory=ChunkPins)
     """Chunks that uploads and downloads still need, although no record may refer to them."""
 
-    crowded: dict[RecordId, int] = attrs.field(factory=dict)
+    sibling_counts: dict[RecordId, int] = attrs.field(factory=dict)
     """The sibling count of each owned record with many siblings that has changed since startup."""
 
-    flushes: FlushQueue = attrs.field(init=False)
+    flush_queue: FlushQueue = attrs.field(init=False)
     reference_jobs: ReferenceJobs = attrs.field(init=False)
 
-    removing: Sequence[bytes] = attrs.field(default=(), init=False)
+    deleting_chunks: Sequence[bytes] = attrs.field(default=(), init=False)
     """The chunks that are being deleted right now."""
 
-    recently_removed: deque[bytes] = attrs.field(factory=lambda: deque(maxlen=4096), init=False)
-    """The last chunks in `removing`. Those still referenced or pinned were not deleted."""
+    recently_deleted: deque[bytes] = attrs.field(factory=lambda: deque(maxlen=4096), init=False)
+    """The last chunks in `deleting_chunks`. Those still referenced or pinned were not deleted."""
 
-    _spent_epoch: int = attrs.field(default=0, init=False)
+    _retired_epoch: int = attrs.field(default=0, init=False)
     """An actor epoch in which a dot may have been sent but not stored locally, or 0."""
 
     _summary: CommitSummary = attrs.field(init=False)
 
-    _discarding: Lock = attrs.field(factory=Lock, init=False)
+    _discard_lock: Lock = attrs.field(factory=Lock, init=False)
     """Allows only one batch of chunk deletions between two commits."""
 
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
         self.key_index = KeyIndex(self.engine.view())
-        self.seen.load(self.engine.view())
-        self._summary = CommitSummary(self.key_index, self.seen, self.hooks)
+        self.watermarks.load(self.engine.view())
+        self._summary = CommitSummary(self.key_index, self.watermarks, self.hooks)
         self.committer.last_job = self._summary.close
-        self.flushes = FlushQueue(self.chunks, self.watches, self.in_flight)
+        self.flush_queue = FlushQueue(self.chunks, self.watches, self.in_flight)
         self.reference_jobs = ReferenceJobs(
             self, self.submit, self.committer, self.chunks, self.watches, self.in_flight
         )
@@ -153,32 +153,32 @@ class RecordStore(RecordReader):
         latest: bool = False,
         write: bytes = b"",
         author: str = "",
-        owner: bool = True,
+        is_owner: bool = True,
         missed_by: Sequence[str] = (),
-        on_made: Callable[[Transaction, Record, str], None] | None = None,
+        on_written: Callable[[Transaction, Record, str], None] | None = None,
     ) -> Deferred[Record]:
         """Assign a dot to a client's write and store it. Fires with the new record.
 
         For a delete, `draft` is None, and `write` and `author` are its idempotency key and author.
         Without `context`, the write supersedes all local versions and the dots in `claims`. Unless
-        `owner`, it is stored as a fallback replica. The owners in `missed_by` get hints. `on_made`
+        `is_owner`, it is stored as a fallback replica. The owners in `missed_by` get hints. `on_written`
         is called inside the commit with the record and actor, and may raise to undo the write.
 
         Fails with `Corrupt` if the stored record is corrupt and may still be repaired.
         """
-        self.watches.key_touched(bucket_id, key)
+        self.watches.record_write(bucket_id, key)
         new_versions = () if draft is None else (draft,)
-        row = row_keys.row(bucket_id, key)
-        table, other_table = (RECORDS, HELD) if owner else (HELD, RECORDS)
+        row = row_keys.row_key(bucket_id, key)
+        table, other_table = (RECORDS, HELD) if is_owner else (HELD, RECORDS)
 
         def job(txn: Transaction, effects: CommitEffects) -> Record:
-            self.buckets.refuse_deleted(bucket_id, txn)
-            self.leave_spent_epoch(txn)
+            self.buckets.require_not_deleted(bucket_id, txn)
+            self.leave_retired_epoch(txn)
             base_record = old = load_for_write(txn, effects, table, bucket_id, key)
             other_record = load_for_write(txn, effects, other_table, bucket_id, key)
             if other_record.has_history():
                 base_record = old.merge(
-                    bodies.join(txn, other_table, row, other_record), latest=latest
+                    bodies.join_bodies(txn, other_table, row, other_record), latest=latest
                 )
             write_context = (
                 join_contexts(base_record.context, claims)
@@ -193,19 +193,19 @@ class RecordStore(RecordReader):
                 if new is EMPTY:
                     return new  # A delete of a key that was never written leaves nothing to store.
             # The other replicas need the bodies of the siblings too.
-            full_record = bodies.join(txn, table, row, new)
+            full_record = bodies.join_bodies(txn, table, row, new)
             if new is not old:
                 require_chunks(self.chunks, effects, old, new)
                 put_record(txn, effects, table, bucket_id, key, old, new)
             for target in missed_by:
                 hints.put_hint(txn, effects, target, bucket_id, key)
             track_incoming_chunks(effects, new_versions, new)
-            if on_made is not None:
-                on_made(txn, full_record, actor_epochs.next_signature(txn, actor).actor)
+            if on_written is not None:
+                on_written(txn, full_record, actor_epochs.next_dot_bounds(txn, actor).actor)
             return full_record
 
         commit = self.submit_versions((bucket_id, key), new_versions, [table], job)
-        return commit.addErrback(self._met_damage, bucket_id, key)
+        return commit.addErrback(self._repair_if_corrupt, bucket_id, key)
 
     def merge(
         self,
@@ -217,29 +217,29 @@ class RecordStore(RecordReader):
         is_pulled: bool = False,
     ) -> Deferred[Record]:
         """Merge another replica's record into the owned one. Fires with the result."""
-        self.note_arrival(bucket_id, key, record)
+        self.handle_arrival(bucket_id, key, record)
         job = partial(self._merge, (bucket_id, key, record, latest), is_pulled=is_pulled)
         return self.submit_versions(
             (bucket_id, key), record.versions, [RECORDS], job, latest=latest
         )
 
     def merge_all(
-        self, requests: Sequence[Merging], *, is_pulled: bool = False
+        self, requests: Sequence[MergeRequest], *, is_pulled: bool = False
     ) -> Deferred[list[Record | DynamoError]]:
         """Merge several records in one job. The Deferred fires with a record or an error for each.
 
         An error that concerns the whole commit, such as a full disk, fails the Deferred.
         """
         chunked_versions = [v for _, _, record, _ in requests for v in record.versions if v.chunks]
-        delayed_keys = self.flushes.last_turns
+        delayed_keys = self.flush_queue.last_turns
         is_behind = delayed_keys and any(request[:2] in delayed_keys for request in requests)
         if is_behind or (
             chunked_versions
             and (has_many_chunks(chunked_versions) or self._find_staged(chunked_versions))
         ):
-            return Deferred.fromCoroutine(self._merge_each(requests, is_pulled))
+            return Deferred.fromCoroutine(self._merge_separately(requests, is_pulled))
         for bucket_id, key, record, _ in requests:
-            self.note_arrival(bucket_id, key, record)
+            self.handle_arrival(bucket_id, key, record)
 
         def job(txn: Transaction, effects: CommitEffects) -> list[Record | DynamoError]:
             outcomes: list[Record | DynamoError] = []
@@ -253,16 +253,16 @@ class RecordStore(RecordReader):
         commit = self.submit(job, frees_space=False, writes=len(requests))
         return commit.addErrback(self._merge_deletes, requests) if is_pulled else commit
 
-    def _merge_deletes(self, failure: Failure, requests: Sequence[Merging]) -> Deferred[Any]:
+    def _merge_deletes(self, failure: Failure, requests: Sequence[MergeRequest]) -> Deferred[Any]:
         """After a full disk has rejected a batch, store its tombstones, which free space."""
         failure.trap(StorageFull)
-        self.free(self.uses.note_full())
+        self.free_chunks(self.pins.handle_disk_full())
         deletes = [request for request in requests if request[2].is_tombstone()]
-        commit = Deferred.fromCoroutine(self._merge_each(deletes, is_pulled=True))
+        commit = Deferred.fromCoroutine(self._merge_separately(deletes, is_pulled=True))
         return commit if len(deletes) == len(requests) else commit.addCallback(lambda _: failure)
 
-    async def _merge_each(
-        self, requests: Sequence[Merging], is_pulled: bool
+    async def _merge_separately(
+        self, requests: Sequence[MergeRequest], is_pulled: bool
     ) -> list[Record | DynamoError]:
         """Merge each record in its own job, as staged or very many chunks require."""
         merges = [
@@ -274,18 +274,18 @@ class RecordStore(RecordReader):
                 outcome.trap(DynamoError)
         return [outcome if is_merged else outcome.value for is_merged, outcome in outcomes]
 
-    def store_for_other(
+    def store_fallback(
         self, target: str, bucket_id: bytes, key: bytes, record: Record, *, latest: bool = False
     ) -> Deferred[Record]:
         """Store a record and a hint for the owner `target`, which is down. If this node owns the
         key and has all of the record already, store only the hint."""
-        self.note_arrival(bucket_id, key, record)
+        self.handle_arrival(bucket_id, key, record)
         request = bucket_id, key, record, latest
 
         def job(txn: Transaction, effects: CommitEffects) -> Record:
-            if self.buckets.gone.includes(bucket_id, txn):
-                return record_jobs.hold_late(txn, effects, request, target)
-            return record_jobs.hold(txn, effects, self.chunks, request, target)
+            if self.buckets.purged.includes(bucket_id, txn):
+                return record_jobs.hint_for_purged(txn, effects, request, target)
+            return record_jobs.store_fallback(txn, effects, self.chunks, request, target)
 
         return self.submit_versions((bucket_id, key), record.versions, TABLES, job, latest=latest)
 
@@ -293,7 +293,7 @@ class RecordStore(RecordReader):
         self, target: str, bucket_id: bytes, key: bytes, *, is_delete: bool = False
     ) -> Deferred[None]:
         """Store a hint that the owner `target` lacks this node's record of a key."""
-        self.watches.key_touched(bucket_id, key)
+        self.watches.record_write(bucket_id, key)
         return self.submit(
             lambda txn, effects: hints.put_hint(txn, effects, target, bucket_id, key),
             frees_space=is_delete,
@@ -309,57 +309,57 @@ class RecordStore(RecordReader):
         )
 
     def _merge(
-        self, request: Merging, txn: Transaction, effects: CommitEffects, is_pulled: bool
+        self, request: MergeRequest, txn: Transaction, effects: CommitEffects, is_pulled: bool
     ) -> Record:
         effects.is_pulled = is_pulled
-        if self.buckets.gone.includes(request[0], txn):
-            return record_jobs.merge_late(txn, effects, request)
-        return record_jobs.merge(txn, effects, self.chunks, request)
+        if self.buckets.purged.includes(request[0], txn):
+            return record_jobs.merge_into_purged(txn, effects, request)
+        return record_jobs.merge_record(txn, effects, self.chunks, request)
 
-    def note_arrival(self, bucket_id: bytes, key: bytes, record: Record) -> None:
+    def handle_arrival(self, bucket_id: bytes, key: bytes, record: Record) -> None:
         """Cancel any purge of the key, and advance the hybrid clock past an incoming record."""
-        self.watches.key_touched(bucket_id, key)
+        self.watches.record_write(bucket_id, key)
         for version in record.versions:
-            self.observe(version.stamp)
+            self.observe_stamp(version.stamp)
 
-    def _met_damage(self, failure: Failure, bucket_id: bytes, key: bytes) -> Failure:
+    def _repair_if_corrupt(self, failure: Failure, bucket_id: bytes, key: bytes) -> Failure:
         if failure.check(Corrupt):
             self.request_repair(bucket_id, key)
         return failure
 
     # Chunks.
 
-    def discard(
+    def discard_chunks(
         self, digests: Sequence[bytes], stale_references: Mapping[bytes, int] = {}
     ) -> Deferred[None]:
         """Apply `delete_unused` to chunks. Pinned ones are deleted when they are released."""
-        return Deferred.fromCoroutine(self._discard(digests, stale_references))
+        return Deferred.fromCoroutine(self._discard_chunks(digests, stale_references))
 
-    async def _discard(
+    async def _discard_chunks(
         self, digests: Sequence[bytes], stale_references: Mapping[bytes, int]
     ) -> None:
-        for start in range(0, len(digests), unused_chunks.DELETED_AT_ONCE):
-            batch = digests[start : start + unused_chunks.DELETED_AT_ONCE]
+        for start in range(0, len(digests), unused_chunks.DELETE_BATCH_CHUNKS):
+            batch = digests[start : start + unused_chunks.DELETE_BATCH_CHUNKS]
             if self.committer.is_closing:
                 return  # After the next start, `ChunkSweep` deletes the others.
             job = partial(
-                unused_chunks.delete_unused, self.chunks, self.uses, batch, stale_references
+                unused_chunks.delete_unused, self.chunks, self.pins, batch, stale_references
             )
             # Use a separate commit, so that no uncommitted reference counts are visible.
             commit = partial(self.engine.commit, [frees_space(job)])
-            async with self._discarding:
-                self.removing = batch
-                self.recently_removed.extend(batch)
+            async with self._discard_lock:
+                self.deleting_chunks = batch
+                self.recently_deleted.extend(batch)
                 try:
                     outcomes = await self.committer.between_commits(commit)
                 finally:
-                    self.removing = ()
-            self.free(self.uses.keep(sole_outcome(outcomes)))
+                    self.deleting_chunks = ()
+            self.free_chunks(self.pins.retain_pinned(sole_outcome(outcomes)))
 
-    def free(self, digests: Sequence[bytes]) -> None:
-        """Run `discard` in the background and log any failure."""
+    def free_chunks(self, digests: Sequence[bytes]) -> None:
+        """Run `discard_chunks` in the background and log any failure."""
         if digests:
-            deletion = self.discard(digests)
+            deletion = self.discard_chunks(digests)
             deletion.addErrback(
                 lambda failure: log.error(
                     "Unused chunks could not be deleted. The sweep tries again later: {f}",
@@ -367,12 +367,14 @@ class RecordStore(RecordReader):
                 )
             )
 
-    def unreferenced(self, digests: Sequence[bytes]) -> Deferred[list[bytes]]:
+    def find_unreferenced(self, digests: Sequence[bytes]) -> Deferred[list[bytes]]:
         """Return the given chunks that have no references, checked in another thread."""
 
         def filter_unreferenced() -> list[bytes]:
             view = self.engine.view()
-            return [digest for digest in digests if not chunk_references.references(view, digest)]
+            return [
+                digest for digest in digests if not chunk_references.count_references(view, digest)
+            ]
 
         # Skip the thread for empty chunk directories, which are common in small stores.
         return self.preloader.call(filter_unreferenced) if digests else succeed([])
@@ -381,13 +383,13 @@ class RecordStore(RecordReader):
         """Check whether a committed row references a chunk. Only a slow disk needs a thread."""
 
         def has_references() -> bool:
-            return chunk_references.references(self.engine.view(), digest) > 0
+            return chunk_references.count_references(self.engine.view(), digest) > 0
 
         if self.preloader.is_needed:
             return self.preloader.call(has_references)
         started_at = self.preloader.seconds()
         lookup = maybeDeferred(has_references)
-        self.preloader.note_read(started_at)
+        self.preloader.record_read(started_at)
         return lookup
 
     def missing_chunks(self, digests: Collection[bytes]) -> tuple[bytes, ...]:
@@ -399,18 +401,18 @@ class RecordStore(RecordReader):
 
     def resume(self) -> None:
         """At startup, begin a new actor epoch if the last process may have sent unstored dots."""
-        if self.engine.view().get("meta", actor_epochs.RESERVING) is not None:
-            self.spend_epoch()  # The node serves even if the following commit fails.
+        if self.engine.view().get("meta", actor_epochs.RESERVATION_MARKER) is not None:
+            self.retire_epoch()  # The node serves even if the following commit fails.
             self.engine.commit([frees_space(actor_epochs.resume_actor_epoch)])
 
-    def spend_epoch(self) -> None:
+    def retire_epoch(self) -> None:
         """Stop issuing dots in the current actor epoch."""
-        self._spent_epoch = actor_epochs.epoch_number(self.engine.view())
+        self._retired_epoch = actor_epochs.epoch_number(self.engine.view())
 
-    def leave_spent_epoch(self, txn: Transaction) -> None:
-        """Start a new actor epoch if `spend_epoch` ended this one. Call before issuing a dot."""
-        if self._spent_epoch and self._spent_epoch == actor_epochs.epoch_number(txn):
-            actor_epochs.next_actor_epoch(txn)
+    def leave_retired_epoch(self, txn: Transaction) -> None:
+        """Start a new actor epoch if `retire_epoch` ended this one. Call before issuing a dot."""
+        if self._retired_epoch and self._retired_epoch == actor_epochs.epoch_number(txn):
+            actor_epochs.advance_actor_epoch(txn)
 
     def submit_versions(
         self,
@@ -431,8 +433,8 @@ class RecordStore(RecordReader):
         else:
             submit = partial(self.submit, work, frees_space=all(map(_IS_DELETED, versions)))
         staged_chunks = self._find_staged(versions) if has_chunks else ()
-        if staged_chunks or record_id in self.flushes.last_turns:
-            return self.flushes.delay(record_id, staged_chunks, submit)
+        if staged_chunks or record_id in self.flush_queue.last_turns:
+            return self.flush_queue.delay(record_id, staged_chunks, submit)
         return submit()
 
     def _find_staged(self, versions: Sequence[Version]) -> set[bytes]:
@@ -454,23 +456,23 @@ class RecordStore(RecordReader):
 
         if frees_space:
             job.frees_space = True  # type: ignore[attr-defined]
-        return self.committer.submit(job, self._committed, writes)
+        return self.committer.submit(job, self._apply_effects, writes)
 
-    def _committed(self, outcome: tuple[T, CommitEffects]) -> T:
+    def _apply_effects(self, outcome: tuple[T, CommitEffects]) -> T:
         result, effects = outcome
-        self.dead_ranges.invalidate(effects.changed + effects.unindexed)
-        if effects.moved:
-            self.merkle_index.apply(self.key_index.apply(effects.moved, self.engine.view))
-        if effects.changed:
+        self.dead_ranges.invalidate(effects.record_changes + effects.unindexed_changes)
+        if effects.index_changes:
+            self.merkle_index.apply(self.key_index.apply(effects.index_changes, self.engine.view))
+        if effects.record_changes:
             for hook in self.hooks:
-                hook.after_commit(effects.changed)
-        if effects.hinted:
+                hook.after_commit(effects.record_changes)
+        if effects.hint_deltas:
             self.hints.apply(effects)
-        for bucket_id, key, _, new in effects.changed:
-            self.crowded.pop((bucket_id, key), None)
-            if len(new.versions) > VERSIONS_MANY and len(self.crowded) < CROWDED_MAX:
-                self.crowded[bucket_id, key] = len(new.versions)
-        for table, bucket_id, key in effects.broken:
+        for bucket_id, key, _, new in effects.record_changes:
+            self.sibling_counts.pop((bucket_id, key), None)
+            if len(new.versions) > VERSIONS_MANY and len(self.sibling_counts) < SIBLING_COUNTS_MAX:
+                self.sibling_counts[bucket_id, key] = len(new.versions)
+        for table, bucket_id, key in effects.corrupt_rows:
             log.error(
                 "The record of {key} in table {table} is corrupt. This node does not serve the key "
                 "until the record is repaired from other nodes",
@@ -480,11 +482,11 @@ class RecordStore(RecordReader):
             for watcher in self.damage_watchers:
                 watcher.count_corruption("record")
             self.request_repair(bucket_id, key)
-        if effects.released:
-            self.reference_jobs.release(effects.released)
-        freeable = effects.unused
-        for write, chunks in effects.arrived:
-            freeable += self.uses.store(write, chunks)
+        if effects.released_lists:
+            self.reference_jobs.release(effects.released_lists)
+        freeable = effects.unused_chunks
+        for write, chunks in effects.arrived_chunks:
+            freeable += self.pins.release_stored(write, chunks)
         if freeable:
-            self.free(freeable)
+            self.free_chunks(freeable)
         return result

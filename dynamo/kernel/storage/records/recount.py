@@ -24,7 +24,7 @@ from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
 from dynamo.kernel.storage.records.proposal_rows import PROPOSALS
 from dynamo.kernel.storage.row_codec import FRAGMENT, PROPOSAL, RECORD_ROWS
 
-ROWS = 1000
+ROWS_PER_STEP = 1000
 """Rows that one step reads. This takes some milliseconds."""
 
 CHUNKS_PER_ROW = 10
@@ -36,13 +36,13 @@ COUNTED_MAX = 100_000
 RANGE_BYTES = 2
 """The length of the prefix that the digests of one range share."""
 
-SCANNED = (*RECORD_ROWS, FRAGMENTS, PROPOSALS, "refs")
+SCANNED_TABLES = (*RECORD_ROWS, FRAGMENTS, PROPOSALS, "refs")
 
 
 def needs_recount(view: View) -> bool:
     """Return True if references and sizes have to be counted again."""
-    is_requested = view.get("meta", actor_epochs.DOUBTFUL) is not None
-    return is_requested or any(bucket_sizes.disagreement(view))
+    is_requested = view.get("meta", actor_epochs.RECOUNT_REQUEST) is not None
+    return is_requested or any(bucket_sizes.totals_excess(view))
 
 
 class Recount:
@@ -50,76 +50,76 @@ class Recount:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._request = engine.view().get("meta", actor_epochs.DOUBTFUL)
+        self._request = engine.view().get("meta", actor_epochs.RECOUNT_REQUEST)
         self.surplus: dict[bytes, int] = {}
-        """The chunks that `correct` changes next, and by how much each count is too high."""
+        """The chunks that `apply_corrections` changes next, and by how much each count is too high."""
         self.is_complete = False
-        """True if the next `correct` is the last one."""
-        self._changes = ChangedRows(SCANNED)
+        """True if the next `apply_corrections` is the last one."""
+        self._changes = ChangedRows(SCANNED_TABLES)
         self._snapshots: list[tuple[View, ChangedRows]] = []
-        self._pass: _Pass | None = None
-        self._ranges_left: list[list[bytes] | None] = [None]
+        self._pass: _RecountPass | None = None
+        self._remaining_passes: list[list[bytes] | None] = [None]
         """The ranges of each unfinished pass. None stands for the first pass."""
         self._wrong_counts: list[tuple[bytes, int]] = []
         self._size_corrections: dict[bytes, BucketSize] = {}
-        self._disagreement = 0, 0
+        self._totals_excess = 0, 0
 
     def take_snapshot(self) -> None:
         """Take the snapshot for the next step. Call this between two commits."""
         self._snapshots = [(self._engine.snapshot(), self._changes)]
-        self._changes = ChangedRows(SCANNED)
+        self._changes = ChangedRows(SCANNED_TABLES)
         self._engine.track_changes(self._changes)
 
     def close(self) -> None:
         self._engine.track_changes(None)
 
     def step(self) -> bool:
-        """Read some rows, in any thread. Return False when it is time to commit `correct`.
+        """Read some rows, in any thread. Return False when it is time to commit `apply_corrections`.
 
         Raises `Corrupt` if a record is corrupt. Its chunks would otherwise be freed as unused.
         """
         snapshot, changes = self._snapshots.pop()
         if not self._wrong_counts:
             self._continue_pass(snapshot, changes)
-        self.surplus = dict(self._wrong_counts[: chunk_references.AT_ONCE])
-        del self._wrong_counts[: chunk_references.AT_ONCE]
-        self.is_complete = not (self._ranges_left or self._wrong_counts)
+        self.surplus = dict(self._wrong_counts[: chunk_references.CHUNKS_PER_JOB])
+        del self._wrong_counts[: chunk_references.CHUNKS_PER_JOB]
+        self.is_complete = not (self._remaining_passes or self._wrong_counts)
         return not (self.surplus or self.is_complete)
 
     def _continue_pass(self, snapshot: View, changes: ChangedRows) -> None:
         if self._pass is None or changes.has_overflowed:
-            prefixes = self._ranges_left[0]
+            prefixes = self._remaining_passes[0]
             self._pass = _RangePass() if prefixes is None else _ChunkPass(prefixes)
         if not self._pass.advance(snapshot, changes):
             return
         if isinstance(self._pass, _RangePass):
-            self._ranges_left += self._pass.group_wrong_ranges()
+            self._remaining_passes += self._pass.group_wrong_ranges()
             self._size_corrections = self._pass.compare_sizes(snapshot)
-            self._disagreement = bucket_sizes.disagreement(snapshot)
+            self._totals_excess = bucket_sizes.totals_excess(snapshot)
         elif isinstance(self._pass, _ChunkPass):
             self._wrong_counts = sorted(self._pass.surplus.items())
-        del self._ranges_left[0]
+        del self._remaining_passes[0]
         self._pass = None
 
-    def correct(self, txn: Transaction, effects: CommitEffects) -> None:
+    def apply_corrections(self, txn: Transaction, effects: CommitEffects) -> None:
         """Correct the counts in `surplus`, inside a job. The last call also corrects the sizes."""
         for digest, surplus in self.surplus.items():
             if not chunk_references.change_references(txn, digest, -surplus):
-                effects.unused.append(digest)
+                effects.unused_chunks.append(digest)
         if not self.is_complete:
             return
-        bucket_sizes.make_totals_agree(txn, self._disagreement)
+        bucket_sizes.correct_totals(txn, self._totals_excess)
         effects.sizes.update(self._size_corrections)
         # If another corrupt record was found meanwhile, the next start counts again.
-        if txn.get("meta", actor_epochs.DOUBTFUL) == self._request:
-            txn.delete("meta", actor_epochs.DOUBTFUL)
+        if txn.get("meta", actor_epochs.RECOUNT_REQUEST) == self._request:
+            txn.delete("meta", actor_epochs.RECOUNT_REQUEST)
 
 
-class _Pass(ABC):
+class _RecountPass(ABC):
     """Compares the stored counts with the records, fragments, proposals and pending lists."""
 
     def __init__(self) -> None:
-        self._scan = MovingScan(SCANNED)
+        self._scan = MovingScan(SCANNED_TABLES)
 
     def advance(self, snapshot: View, changes: ChangedRows) -> bool:
         """Read some rows. Return True if the pass has ended, with the result for `snapshot`."""
@@ -128,10 +128,10 @@ class _Pass(ABC):
         row_count = 0
         for row in self._scan.next_rows(snapshot):
             row_count += 1 + self._count_row(row) // CHUNKS_PER_ROW
-            if row_count >= ROWS:
+            if row_count >= ROWS_PER_STEP:
                 return False
-        for list_number in chunk_references.list_numbers(snapshot):
-            for group in chunk_references.counted_groups(snapshot, list_number):
+        for list_number in chunk_references.pending_list_numbers(snapshot):
+            for group in chunk_references.read_counted_groups(snapshot, list_number):
                 self._add_surplus(group, -1)
         return True
 
@@ -162,7 +162,7 @@ class _Pass(ABC):
         """Count a record's size, if this pass compares sizes."""
 
 
-class _RangePass(_Pass):
+class _RangePass(_RecountPass):
     """The first pass, which finds the ranges with wrong counts, and the sizes of the buckets."""
 
     def __init__(self) -> None:
@@ -170,7 +170,7 @@ class _RangePass(_Pass):
         self._sums = Counter[bytes]()
         self._lengths = {True: Counter[bytes](), False: Counter[bytes]()}
         """The additions to each range, and the subtractions. The larger estimates its chunks."""
-        self._ranges = row_keys.Ranges()
+        self._ranges = row_keys.NestedRanges()
         self._sizes: dict[bytes, BucketSize] = {}
 
     def _add_surplus(self, digests: Collection[bytes], change: int) -> None:
@@ -208,14 +208,14 @@ class _RangePass(_Pass):
         stored_sizes = bucket_sizes.read_sizes(snapshot)
         corrections = {bucket_id: NO_FILES.minus(size) for bucket_id, size in stored_sizes.items()}
         for base, size in self._sizes.items():
-            bucket_id, key_prefix = self._ranges.origin(base)
+            bucket_id, key_prefix = self._ranges.resolve_base(base)
             if bucket_sizes.is_companion(key_prefix):
                 size = BucketSize(0, size.files + size.companions, size.size)
             corrections[bucket_id] = size.plus(corrections.get(bucket_id, NO_FILES))
         return corrections
 
 
-class _ChunkPass(_Pass):
+class _ChunkPass(_RecountPass):
     """A pass that finds the wrong counts in the ranges with these prefixes."""
 
     def __init__(self, prefixes: Collection[bytes]) -> None:

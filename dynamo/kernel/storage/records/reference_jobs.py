@@ -34,7 +34,7 @@ Work = Callable[[Transaction, CommitEffects], T]
 log = make_logger()
 
 
-class Submit(Protocol):
+class JobSubmitter(Protocol):
     """Commits a job of the record store."""
 
     def __call__(self, work: Work[T], /, *, frees_space: bool) -> Deferred[T]: ...
@@ -45,25 +45,25 @@ class ReferenceJobs:
     """The pending lists of one node, and the jobs that count their chunks."""
 
     reader: RecordReader
-    submit: Submit
+    submit: JobSubmitter
     committer: GroupCommitter
     chunks: Chunks
     watches: KeyWatches
     in_flight: WorkInFlight
 
-    _left: list[int] = attrs.field(init=False)
+    _leftover_lists: list[int] = attrs.field(init=False)
     """Pending lists left over from before the restart."""
 
-    storing: dict[RecordId, Lock] = attrs.field(factory=dict)
+    key_locks: dict[RecordId, Lock] = attrs.field(factory=dict)
     """The keys for which a record with many chunks is being stored."""
 
-    _raising: Lock = attrs.field(factory=Lock)
-    _lowering: Lock = attrs.field(factory=Lock)
-    """Limits each commit to one job that decrements reference counts, as `_raising` does for
+    _increment_lock: Lock = attrs.field(factory=Lock)
+    _decrement_lock: Lock = attrs.field(factory=Lock)
+    """Limits each commit to one job that decrements reference counts, as `_increment_lock` does for
     increments."""
 
     def __attrs_post_init__(self) -> None:
-        self._left = chunk_references.list_numbers(self.reader.engine.view())
+        self._leftover_lists = chunk_references.pending_list_numbers(self.reader.engine.view())
 
     def store(
         self,
@@ -79,33 +79,33 @@ class ReferenceJobs:
         """
 
         async def count_and_commit() -> T:
-            with self.in_flight.work():
-                lock = self.storing.setdefault(record_id, Lock())
+            with self.in_flight.track():
+                lock = self.key_locks.setdefault(record_id, Lock())
                 await lock.acquire()
                 try:
-                    read = partial(self._read, record_id, versions, tables, latest)
+                    read = partial(self._find_uncounted, record_id, versions, tables, latest)
                     lists, groups = await self.reader.preloader.call(read)
                     if lists:
                         return await self._store_counted(record_id, lists, groups, work)
-                    self.watches.key_touched(*record_id)
+                    self.watches.record_write(*record_id)
                     return await self.submit(work, frees_space=False)
                 finally:
                     lock.release()
-                    if not lock.locked and self.storing.get(record_id) is lock:
-                        del self.storing[record_id]
+                    if not lock.locked and self.key_locks.get(record_id) is lock:
+                        del self.key_locks[record_id]
 
         deferred: Deferred[T] = Deferred()  # Cancelling it does not interrupt the work.
         Deferred.fromCoroutine(count_and_commit()).chainDeferred(deferred)
         return deferred
 
-    def _read(
+    def _find_uncounted(
         self, record_id: RecordId, versions: Sequence[Version], tables: Sequence[str], latest: bool
     ) -> tuple[ChunkLists, list[list[bytes]]]:
         """Return the chunks to count, by version and by job. Thread-safe."""
-        if record_id[0] in self.reader.buckets.gone:
+        if record_id[0] in self.reader.buckets.purged:
             return [], []
         view = self.reader.engine.view()
-        records = [record_rows.look(view, table, *record_id).record for table in tables]
+        records = [record_rows.read_stored(view, table, *record_id).record for table in tables]
         stored_lists = [chunks for record in records for chunks in record.chunk_lists()]
         lists = [
             version.chunks
@@ -113,27 +113,27 @@ class ReferenceJobs:
             if version.chunks
             and not version.coded
             and version.chunks not in stored_lists
-            and all(_is_new(version, record, latest) for record in records)
+            and all(_is_new_version(version, record, latest) for record in records)
         ]
-        return lists, chunk_references.in_groups(lists)
+        return lists, chunk_references.group_chunks(lists)
 
     async def _store_counted(
         self, record_id: RecordId, lists: ChunkLists, groups: list[list[bytes]], work: Work[T]
     ) -> T:
         """Count chunks into a pending list, then commit the job that takes over its references."""
         list_number = await self.submit(
-            lambda txn, _: chunk_references.add_list(txn, lists, is_counted=False),
+            lambda txn, _: chunk_references.add_pending_list(txn, lists, is_counted=False),
             frees_space=False,
         )
 
         def job(txn: Transaction, effects: CommitEffects) -> T:
-            effects.pending = PendingList(list_number, lists)
+            effects.pending_list = PendingList(list_number, lists)
             return work(txn, effects)
 
         has_missing_chunks = False
         try:
-            await self._raise(list_number, groups)
-            self.watches.key_touched(*record_id)
+            await self._increment_references(list_number, groups)
+            self.watches.record_write(*record_id)
             return await self.submit(job, frees_space=False)
         except MissingChunks:
             # Keep the other chunks while the sender supplies the missing ones.
@@ -143,7 +143,7 @@ class ReferenceJobs:
             # The list is still there if the job has failed, or did not store these versions.
             self.release([list_number], keeps_chunks=has_missing_chunks)
 
-    async def _raise(self, list_number: int, groups: list[list[bytes]]) -> None:
+    async def _increment_references(self, list_number: int, groups: list[list[bytes]]) -> None:
         """Count the chunks of a pending list, one group at a time. Raises `MissingChunks`."""
         missing_chunks: list[bytes] = []
 
@@ -157,7 +157,7 @@ class ReferenceJobs:
 
         for index, group in enumerate(groups):
             job = partial(count_group, index, group)
-            missing_chunks += await self._raising.run(self.submit, job, frees_space=False)
+            missing_chunks += await self._increment_lock.run(self.submit, job, frees_space=False)
         if missing_chunks:
             raise MissingChunks(tuple(missing_chunks))
 
@@ -166,22 +166,26 @@ class ReferenceJobs:
         if self.committer.is_closing:
             return  # `ChunkSweep` releases them after the next start.
         for list_number in list_numbers:
-            if chunk_references.has_list(self.reader.engine.view(), list_number):
-                self._lowering.run(self._lower, list_number, keeps_chunks).addErrback(_not_lowered)
+            if chunk_references.has_pending_list(self.reader.engine.view(), list_number):
+                self._decrement_lock.run(
+                    self._decrement_references, list_number, keeps_chunks
+                ).addErrback(_log_release_failure)
 
-    async def release_left(self) -> bool:
+    async def release_leftover(self) -> bool:
         """Release one pending list from before the restart. Return False if there is none."""
-        if not self._left:
+        if not self._leftover_lists:
             return False
-        await self._lowering.run(self._lower, self._left[-1], keeps_chunks=False)
-        self._left.pop()
+        await self._decrement_lock.run(
+            self._decrement_references, self._leftover_lists[-1], keeps_chunks=False
+        )
+        self._leftover_lists.pop()
         return True
 
-    async def _lower(self, list_number: int, keeps_chunks: bool) -> None:
+    async def _decrement_references(self, list_number: int, keeps_chunks: bool) -> None:
         """Decrement a pending list's reference counts group by group, then delete the list."""
 
         def read() -> list[list[bytes]]:
-            return chunk_references.counted_groups(self.reader.engine.view(), list_number)
+            return chunk_references.read_counted_groups(self.reader.engine.view(), list_number)
 
         try:
             groups = await self.reader.preloader.call(read)
@@ -202,17 +206,17 @@ class ReferenceJobs:
                 txn, list_number, len(groups) - 1, groups[-1], -1
             )
             if not keeps_chunks:
-                effects.unused += unused_chunks
+                effects.unused_chunks += unused_chunks
 
         while groups:
             await self.submit(decrement_group, frees_space=True)
             groups.pop()
         await self.submit(
-            lambda txn, _: chunk_references.delete_list(txn, list_number), frees_space=True
+            lambda txn, _: chunk_references.delete_pending_list(txn, list_number), frees_space=True
         )
 
 
-def _is_new(version: Version, record: Record, latest: bool) -> bool:
+def _is_new_version(version: Version, record: Record, latest: bool) -> bool:
     """Return False if the stored `record` supersedes the incoming version."""
     if not version.actor:
         return True  # A new write, which has no dot yet.
@@ -222,7 +226,7 @@ def _is_new(version: Version, record: Record, latest: bool) -> bool:
     return version.chunks in merged_record.chunk_lists()
 
 
-def _not_lowered(failure: Failure) -> None:
+def _log_release_failure(failure: Failure) -> None:
     if not failure.check(NotReady):  # During a shutdown, the next start takes over.
         log.error(
             "The chunks of a large file could not be released. The next start tries again: {why}",

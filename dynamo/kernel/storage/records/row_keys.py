@@ -1,6 +1,6 @@
 """Maps object keys of up to 1,024 bytes to LMDB keys of at most 511, preserving their order.
 
-- A key of up to `SEGMENT` bytes is stored at `base + key`, where `base` is the bucket id.
+- A key of up to `SEGMENT_BYTES` bytes is stored at `base + key`, where `base` is the bucket id.
 - For a longer key, a hash of the first segment is the base of a nested range with the remainder.
 - A marker row at `base + segment + NUL` points to that range.
 
@@ -18,50 +18,54 @@ from itertools import groupby, repeat
 from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
 
 BASE_BYTES = 8
-SEGMENT = 470
-MARK = b"\x00"
+SEGMENT_BYTES = 470
+MARKER_BYTE = b"\x00"
 """The last byte of a marker's row key."""
 
 
-def row(base: bytes, key: bytes) -> bytes:
+def row_key(base: bytes, key: bytes) -> bytes:
     """Return the row key of `key` under `base`."""
-    while len(key) > SEGMENT:
-        base = _range_of(base, key[:SEGMENT])
-        key = key[SEGMENT:]
+    while len(key) > SEGMENT_BYTES:
+        base = _nested_base(base, key[:SEGMENT_BYTES])
+        key = key[SEGMENT_BYTES:]
     return base + key
 
 
-def mark(txn: Transaction, table: str, base: bytes, key: bytes) -> bytes:
-    """Write the marker rows that `walk` needs to find a long key. Return the row key of `key`."""
-    while len(key) > SEGMENT:
-        marker = base + key[:SEGMENT] + MARK
+def put_markers(txn: Transaction, table: str, base: bytes, key: bytes) -> bytes:
+    """Write the marker rows that `walk_keys` needs to find a long key. Return the row key of `key`."""
+    while len(key) > SEGMENT_BYTES:
+        marker = base + key[:SEGMENT_BYTES] + MARKER_BYTE
         if txn.get(table, marker) is None:
             txn.put(table, marker, b"")
-        base = _range_of(base, key[:SEGMENT])
-        key = key[SEGMENT:]
+        base = _nested_base(base, key[:SEGMENT_BYTES])
+        key = key[SEGMENT_BYTES:]
     return base + key
 
 
 def has_prefix(view: View, table: str, base: bytes, prefix: bytes) -> bool:
-    """Return True if a key under `base` begins with `prefix`. This is quicker than `walk`."""
-    start = row(base, prefix)
+    """Return True if a key under `base` begins with `prefix`. This is quicker than `walk_keys`."""
+    start = row_key(base, prefix)
     return next(view.keys(table, start), b"").startswith(start)
 
 
-def walk(view: View, table: str, base: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+def walk_keys(
+    view: View, table: str, base: bytes, start: bytes = b""
+) -> Iterator[tuple[bytes, bytes]]:
     """Yield the keys under `base` from `start` on, in byte order, with the values of their rows."""
-    if len(start) > SEGMENT:
-        segment = start[:SEGMENT]
-        for suffix, value in walk(view, table, _range_of(base, segment), start[SEGMENT:]):
+    if len(start) > SEGMENT_BYTES:
+        segment = start[:SEGMENT_BYTES]
+        for suffix, value in walk_keys(
+            view, table, _nested_base(base, segment), start[SEGMENT_BYTES:]
+        ):
             yield segment + suffix, value
-        first_row = base + segment + MARK + MARK
+        first_row = base + segment + MARKER_BYTE + MARKER_BYTE
     else:
         first_row = base + start
     for stored_key, value in view.scan(table, first_row, after_prefix(base)):
         key = stored_key[len(base) :]
-        if key.endswith(MARK):
+        if key.endswith(MARKER_BYTE):
             segment = key[:-1]
-            for suffix, nested_value in walk(view, table, _range_of(base, segment)):
+            for suffix, nested_value in walk_keys(view, table, _nested_base(base, segment)):
                 yield segment + suffix, nested_value
         else:
             yield key, value
@@ -75,24 +79,24 @@ def list_bases(view: View, table: str) -> Iterator[bytes]:
         start = after_prefix(row[:BASE_BYTES])
 
 
-class Ranges:
+class NestedRanges:
     """Maps the nested ranges of long keys back to their buckets during a full table scan."""
 
     def __init__(self) -> None:
-        self._heads: dict[bytes, tuple[bytes, bytes]] = {}
+        self._parents: dict[bytes, tuple[bytes, bytes]] = {}
         """The parent base and key segment of each nested range."""
 
     def add(self, marker: bytes) -> None:
         """Register the nested range that a marker row points to."""
         base = marker[:BASE_BYTES]
-        segment = marker[BASE_BYTES : -len(MARK)]
-        self._heads[_range_of(base, segment)] = base, segment
+        segment = marker[BASE_BYTES : -len(MARKER_BYTE)]
+        self._parents[_nested_base(base, segment)] = base, segment
 
-    def origin(self, base: bytes) -> tuple[bytes, bytes]:
+    def resolve_base(self, base: bytes) -> tuple[bytes, bytes]:
         """Return a range's bucket id and the common prefix of its keys."""
         key_prefix = b""
-        while base in self._heads:
-            base, segment = self._heads[base]
+        while base in self._parents:
+            base, segment = self._parents[base]
             key_prefix = segment + key_prefix
         return base, key_prefix
 
@@ -100,17 +104,17 @@ class Ranges:
 def walk_tables(
     view: View, tables: Sequence[str], base: bytes, start: bytes
 ) -> Iterator[tuple[bytes, dict[str, bytes]]]:
-    """Like `walk`, but yield each key of several tables once, with its values in their order."""
-    walks = [zip(walk(view, table, base, start), repeat(table)) for table in tables]
+    """Like `walk_keys`, but yield each key of several tables once, with its values in their order."""
+    walks = [zip(walk_keys(view, table, base, start), repeat(table)) for table in tables]
     for key, group in groupby(merge(*walks, key=lambda item: item[0][0]), lambda item: item[0][0]):
         yield key, {table: value for (_, value), table in group}
 
 
-def _range_of(base: bytes, segment: bytes) -> bytes:
+def _nested_base(base: bytes, segment: bytes) -> bytes:
     return hashlib.blake2b(base + segment, digest_size=len(base)).digest()
 
 
-def bases_in(view: View, table: str) -> Iterator[bytes]:
+def scan_bases(view: View, table: str) -> Iterator[bytes]:
     """Yield the distinct 8-byte row key prefixes of a table, in order."""
     start: bytes | None = b""
     while start is not None and (stored_key := next(view.keys(table, start), None)) is not None:

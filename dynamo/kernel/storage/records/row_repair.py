@@ -23,7 +23,7 @@ from dynamo.kernel.storage.records import (
 )
 from dynamo.kernel.storage.records.chunk_references import require_chunks
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
-from dynamo.kernel.storage.records.record_jobs import Merging
+from dynamo.kernel.storage.records.record_jobs import MergeRequest
 from dynamo.kernel.storage.records.record_rows import TABLES, restore_row
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.row_codec import RECORD_ROWS, SCRUB_POSITION, ScrubPosition
@@ -31,16 +31,16 @@ from dynamo.kernel.storage.row_summaries import needs_row_summary
 
 T = TypeVar("T")
 
-SCRUBBING = b"scrubbing"
+SCRUB_POSITION_KEY = b"scrubbing"
 """The row of `meta` with the position of the scrub."""
 
-SCRUB_SCHEDULE = SCRUBBING + b" times"
+SCRUB_SCHEDULE_KEY = SCRUB_POSITION_KEY + b" times"
 """The row of `meta` with the schedule of the scrub."""
 
 
-def scrub_position(view: View) -> ScrubPosition:
+def read_scrub_position(view: View) -> ScrubPosition:
     try:
-        return SCRUB_POSITION.decode(read_optional_fact(view, SCRUBBING))
+        return SCRUB_POSITION.decode(read_optional_fact(view, SCRUB_POSITION_KEY))
     except Corrupt:
         return ScrubPosition()
 
@@ -69,7 +69,7 @@ async def verify_record(records: RecordStore, bucket_id: bytes, key: bytes) -> b
 
 
 async def merge_damaged(
-    records: RecordStore, request: Merging, lost_chunks: Collection[bytes]
+    records: RecordStore, request: MergeRequest, lost_chunks: Collection[bytes]
 ) -> Record:
     """Merge a record whose `lost_chunks` are missing on every member, and queue them for repair.
 
@@ -82,28 +82,30 @@ async def merge_damaged(
 
     def job(txn: Transaction, effects: CommitEffects) -> Record:
         effects.is_pulled = True
-        if bucket_id in records.buckets.gone:
-            return record_jobs.merge_late(txn, effects, request)
+        if bucket_id in records.buckets.purged:
+            return record_jobs.merge_into_purged(txn, effects, request)
         record_rows.load_owned(txn, bucket_id, key)  # Raises `Corrupt`.
-        return record_jobs.merge(txn, effects, records.chunks, request, lost_chunks)
+        return record_jobs.merge_record(txn, effects, records.chunks, request, lost_chunks)
 
-    records.note_arrival(bucket_id, key, record)
+    records.handle_arrival(bucket_id, key, record)
     submit = partial(records.submit, job, frees_space=False)
-    merged_record = await records.flushes.delay((bucket_id, key), record.chunk_digests(), submit)
+    merged_record = await records.flush_queue.delay(
+        (bucket_id, key), record.chunk_digests(), submit
+    )
     for digest in lost_chunks:
         records.request_chunk_repair(digest, MissingChunks((digest,)))
     return merged_record
 
 
-def _reinstate(
+def _reinstate_row(
     txn: Transaction, effects: CommitEffects, table: str, bucket_id: bytes, key: bytes
 ) -> None:
     """Undo a `CorruptedRow` if the record in it, and its bodies, have turned out intact."""
-    row = row_keys.row(bucket_id, key)
-    stored = record_rows.look(txn, table, bucket_id, key)
+    row = row_keys.row_key(bucket_id, key)
+    stored = record_rows.read_stored(txn, table, bucket_id, key)
     try:
         original_record = RECORD_ROWS[table].decode(row, stored.corrupt_bytes or b"")
-        merged_record = bodies.join(txn, table, row, original_record).merge(
+        merged_record = bodies.join_bodies(txn, table, row, original_record).merge(
             stored.record, latest=False
         )
     except Corrupt:
@@ -115,7 +117,7 @@ def _reinstate(
 class RowRepair:
     records: RecordStore
 
-    def judge(
+    def store_verdict(
         self, bucket_id: bytes, key: bytes, verdict: bytes = verdicts.CORRUPT
     ) -> Deferred[bool]:
         """Store `verdict` for a key's corrupt rows, and clear it for the others.
@@ -124,11 +126,11 @@ class RowRepair:
         """
 
         def store_row_verdict(txn: Transaction, effects: CommitEffects, table: str) -> bool:
-            _reinstate(txn, effects, table, bucket_id, key)
+            _reinstate_row(txn, effects, table, bucket_id, key)
             stored = record_rows.read_verified(txn, table, bucket_id, key)
             old_verdict = verdicts.read_verdict(txn, table, bucket_id, key)
             if stored.is_unmarked and not old_verdict:
-                effects.broken.append((table, bucket_id, key))
+                effects.corrupt_rows.append((table, bucket_id, key))
             if not stored.is_corrupt:
                 verdicts.put_verdict(txn, table, bucket_id, key, verdicts.INTACT)
             elif old_verdict not in (verdict, verdicts.UNRECOVERABLE):
@@ -142,32 +144,34 @@ class RowRepair:
             frees_space=True,
         )
 
-    def mend(
+    def restore_record(
         self,
         bucket_id: bytes,
         key: bytes,
         record: Record,
         *,
         latest: bool = False,
-        lost: Set[bytes] = frozenset(),
+        lost_chunks: Set[bytes] = frozenset(),
     ) -> Deferred[None]:
         """Replace a key's corrupt rows with `record`, merged from a quorum of other nodes.
 
-        Fails with `MissingChunks`, changing nothing, if a chunk is neither here nor in `lost`.
+        Fails with `MissingChunks`, changing nothing, if a chunk is neither here nor in `lost_chunks`.
         """
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
             for table in TABLES:
-                stored = record_rows.look(txn, table, bucket_id, key)
+                stored = record_rows.read_stored(txn, table, bucket_id, key)
                 if stored.is_corrupt:
                     merged_record = stored.record.merge(record, latest=latest)
-                    require_chunks(self.records.chunks, effects, stored.record, merged_record, lost)
+                    require_chunks(
+                        self.records.chunks, effects, stored.record, merged_record, lost_chunks
+                    )
                     restore_row(txn, effects, table, bucket_id, key, stored, merged_record)
 
-        self.records.note_arrival(bucket_id, key, record)
-        if lost:
+        self.records.handle_arrival(bucket_id, key, record)
+        if lost_chunks:
             submit = partial(self.records.submit, job, frees_space=False)
-            return self.records.flushes.delay((bucket_id, key), record.chunk_digests(), submit)
+            return self.records.flush_queue.delay((bucket_id, key), record.chunk_digests(), submit)
         return self.records.submit_versions((bucket_id, key), record.versions, [], job)
 
     def restore_references(self, bucket_id: bytes, key: bytes) -> Deferred[None]:
@@ -176,16 +180,16 @@ class RowRepair:
         def job(txn: Transaction, effects: CommitEffects) -> None:
             for table in TABLES:
                 chunk_references.restore_references(
-                    txn, record_rows.look(txn, table, bucket_id, key).record
+                    txn, record_rows.read_stored(txn, table, bucket_id, key).record
                 )
 
         return self.records.submit(job, frees_space=True)
 
-    def add_outline(self, table: str, bucket_id: bytes, key: bytes) -> Deferred[None]:
+    def add_row_summary(self, table: str, bucket_id: bytes, key: bytes) -> Deferred[None]:
         """Rewrite a long record row from an earlier release to add its summary."""
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
-            stored = record_rows.look(txn, table, bucket_id, key)
+            stored = record_rows.read_stored(txn, table, bucket_id, key)
             if not stored.is_corrupt and needs_row_summary(stored.record):
                 record_rows.write_row(
                     txn, effects, table, bucket_id, key, stored.record, stored.record
@@ -198,14 +202,14 @@ class RowRepair:
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
             for body_row in body_rows:
-                if not bodies.is_named(txn, body_row):
+                if not bodies.is_referenced(txn, body_row):
                     txn.delete(bodies.BODIES, body_row)
 
         return self.records.submit(job, frees_space=True)
 
     def store_scrub_position(self, position: ScrubPosition, schedule: bytes) -> Deferred[None]:
         def job(txn: Transaction, effects: CommitEffects) -> None:
-            write_fact(txn, SCRUBBING, SCRUB_POSITION.encode(position))
-            write_fact(txn, SCRUB_SCHEDULE, schedule)
+            write_fact(txn, SCRUB_POSITION_KEY, SCRUB_POSITION.encode(position))
+            write_fact(txn, SCRUB_SCHEDULE_KEY, schedule)
 
         return self.records.submit(job, frees_space=True)

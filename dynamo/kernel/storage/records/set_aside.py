@@ -35,7 +35,7 @@ ASIDE = "aside"
 KEY_BYTES = 200
 """How much of a file's key is in its row key, so that files are listed by name."""
 
-DISCARDED_AT_ONCE = 1000
+DISCARD_BATCH_ROWS = 1000
 """Rows that one job deletes."""
 
 _CHUNK = b"c"
@@ -80,7 +80,7 @@ def set_aside(
 
     The node forgets dots, so the caller must have begun a new actor epoch.
     """
-    row = row_keys.row(bucket_id, key)
+    row = row_keys.row_key(bucket_id, key)
     files = []
     if stored.corrupt_bytes:
         corrupt_version = make_draft(
@@ -93,7 +93,7 @@ def set_aside(
         if version.deleted or is_delete_marker(version):
             continue
         try:
-            (full_version,) = bodies.join(txn, table, row, Record({}, (version,))).versions
+            (full_version,) = bodies.join_bodies(txn, table, row, Record({}, (version,))).versions
         except Corrupt:
             files.append(SetAsideFile(bucket_id, key, version, is_corrupt=True))
         else:
@@ -108,10 +108,10 @@ def _add_file(txn: Transaction, file: SetAsideFile) -> None:
     row = _FILE + file.bucket_id + file.key[:KEY_BYTES] + b"\0" + digest
     is_new = txn.get(ASIDE, row) is None
     txn.put(ASIDE, row, FILE_ROW.encode(row, file))
-    _derive(txn, row, file, is_new)
+    _put_derived_rows(txn, row, file, is_new)
 
 
-def _derive(txn: Transaction, row: bytes, file: SetAsideFile, is_new: bool) -> None:
+def _put_derived_rows(txn: Transaction, row: bytes, file: SetAsideFile, is_new: bool) -> None:
     """Write the rows that follow from a file's row."""
     for digest in sorted(Record({}, (file.version,)).chunk_digests()):
         _put_text(txn, _CHUNK + digest, "")
@@ -146,7 +146,7 @@ def update_barrier(txn: Transaction) -> None:
         txn.put("meta", SET_ASIDE_BARRIER, ROW_FORMAT)
 
 
-def forget_totals(txn: Transaction) -> None:
+def delete_totals(txn: Transaction) -> None:
     """Begin the rebuild of a store's copied rows. Call `restore_row` for each afterwards."""
     txn.delete(ASIDE, _TOTALS)
 
@@ -154,15 +154,15 @@ def forget_totals(txn: Transaction) -> None:
 def restore_row(txn: Transaction, row: bytes, data: bytes) -> None:
     """Count a copied file, and protect its chunks."""
     if row.startswith(_FILE) and (file := FILE_ROW.decode_intact(row, data)):
-        _derive(txn, row, file, is_new=True)
+        _put_derived_rows(txn, row, file, is_new=True)
 
 
 def discard_rows(txn: Transaction, effects: CommitEffects) -> None:
     """Delete some rows. Those of chunks go first, so files are reported until the end."""
-    for row in list(islice(txn.keys(ASIDE, b""), DISCARDED_AT_ONCE)):
+    for row in list(islice(txn.keys(ASIDE, b""), DISCARD_BATCH_ROWS)):
         txn.delete(ASIDE, row)
         if row.startswith(_CHUNK):
-            effects.unused.append(row.removeprefix(_CHUNK))
+            effects.unused_chunks.append(row.removeprefix(_CHUNK))
     update_barrier(txn)
 
 

@@ -30,8 +30,8 @@ _TREE = b"t"
 """Prefix of the rows with a tree's non-zero leaves. Partition and replication factor follow."""
 
 _TREE_ID = struct.Struct(">II")
-_PAIR = RowCodec(tuple[int, int], TREES)
-_LEAVES = RowCodec(dict[int, int], TREES)
+_PAIR_CODEC = RowCodec(tuple[int, int], TREES)
+_LEAVES_CODEC = RowCodec(dict[int, int], TREES)
 
 TreeId = tuple[int, int]
 """A replication factor and a partition."""
@@ -66,24 +66,26 @@ class TreeSums:
 
 def read_header(view: View) -> tuple[int, int] | None:
     """Return the partition count and default replication factor, or None. Raises `Corrupt`."""
-    return _PAIR.read(view, HEADER)
+    return _PAIR_CODEC.read(view, HEADER)
 
 
 def read_bucket(view: View, bucket_id: bytes) -> tuple[int, int] | None:
     """Return a bucket's stored replication factor and key count, or None. Raises `Corrupt`."""
-    return _PAIR.read(view, _BUCKET + bucket_id)
+    return _PAIR_CODEC.read(view, _BUCKET + bucket_id)
 
 
 def read_buckets(view: View) -> dict[bytes, int]:
     """Return the replication factor under which each bucket is stored. Raises `Corrupt`."""
     rows = view.scan(TREES, _BUCKET, after_prefix(_BUCKET))
-    return {row[1:]: _PAIR.decode(row, data)[0] for row, data in rows}
+    return {row[1:]: _PAIR_CODEC.decode(row, data)[0] for row, data in rows}
 
 
 def read_trees(view: View, partitions: range) -> Iterable[tuple[TreeId, dict[int, int]]]:
     """Yield the non-zero leaves of the trees of these partitions. Raises `Corrupt`."""
-    for row, data in view.scan(TREES, _row((0, partitions.start)), _row((0, partitions.stop))):
-        leaves = _LEAVES.decode(row, data)
+    for row, data in view.scan(
+        TREES, _tree_row_key((0, partitions.start)), _tree_row_key((0, partitions.stop))
+    ):
+        leaves = _LEAVES_CODEC.decode(row, data)
         partition, copies = _TREE_ID.unpack(row[1:])
         yield (copies, partition), leaves
 
@@ -114,7 +116,7 @@ def replace_all(txn: Transaction, sums: TreeSums, default_copies: int) -> None:
     for row in list(txn.keys(TREES, b"")):
         txn.delete(TREES, row)
     _add_sums(txn, sums)
-    txn.put(TREES, HEADER, _PAIR.encode(HEADER, (sums.shape.partitions, default_copies)))
+    txn.put(TREES, HEADER, _PAIR_CODEC.encode(HEADER, (sums.shape.partitions, default_copies)))
 
 
 def invalidate(txn: Transaction) -> None:
@@ -125,18 +127,18 @@ def _add_sums(txn: Transaction, sums: TreeSums) -> None:
     for bucket_id, (copies, key_count) in sums.buckets.items():
         row = _BUCKET + bucket_id
         if key_count:
-            txn.put(TREES, row, _PAIR.encode(row, (copies, key_count)))
+            txn.put(TREES, row, _PAIR_CODEC.encode(row, (copies, key_count)))
         else:
             txn.delete(TREES, row)
     for tree_id, deltas in sums.leaves.items():
-        row = _row(tree_id)
+        row = _tree_row_key(tree_id)
         leaves = deltas
         if (data := txn.get(TREES, row)) is not None:
-            leaves = _LEAVES.decode(row, data)
+            leaves = _LEAVES_CODEC.decode(row, data)
             for leaf, delta in deltas.items():
                 _add_to_leaf(leaves, leaf, delta)
         if leaves:
-            txn.put(TREES, row, _LEAVES.encode(row, leaves))
+            txn.put(TREES, row, _LEAVES_CODEC.encode(row, leaves))
         else:
             txn.delete(TREES, row)
 
@@ -146,5 +148,5 @@ def _add_to_leaf(leaves: dict[int, int], leaf: int, delta: int) -> None:
         leaves[leaf] = leaf_sum
 
 
-def _row(tree_id: TreeId) -> bytes:
+def _tree_row_key(tree_id: TreeId) -> bytes:
     return _TREE + _TREE_ID.pack(tree_id[1], tree_id[0])

@@ -15,33 +15,37 @@ from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.key_index import index_row
 from dynamo.kernel.storage.row_codec import FORMAT
 
-GRAVES = "graves"
-COUNT = b"graves"
+TOMBSTONES = "graves"
+COUNT_KEY = b"graves"
 
 
-def note(txn: Transaction, bucket_id: bytes, key: bytes, old: Record | None, new: Record) -> None:
+def update_tombstone_index(
+    txn: Transaction, bucket_id: bytes, key: bytes, old: Record | None, new: Record
+) -> None:
     """Update the tombstone index. `new` is `EMPTY` if deleted, and `old` None if corrupt."""
     is_purgeable = new.is_purgeable()
     if old is not None and old.is_purgeable() == is_purgeable:
         return
     index_key = index_row(bucket_id, key)
-    if old is None and (txn.get(GRAVES, index_key) is not None) == is_purgeable:
+    if old is None and (txn.get(TOMBSTONES, index_key) is not None) == is_purgeable:
         return
     if is_purgeable:
-        txn.put(GRAVES, index_key, FORMAT + bucket_id + key)
+        txn.put(TOMBSTONES, index_key, FORMAT + bucket_id + key)
     else:
-        txn.delete(GRAVES, index_key)
-    write_fact(txn, COUNT, max(0, count(txn) + (1 if is_purgeable else -1)).to_bytes(8))
+        txn.delete(TOMBSTONES, index_key)
+    write_fact(
+        txn, COUNT_KEY, max(0, count_tombstones(txn) + (1 if is_purgeable else -1)).to_bytes(8)
+    )
 
 
-def count(view: View) -> int:
+def count_tombstones(view: View) -> int:
     """Return how many tombstones and records with long contexts this node owns."""
-    return int.from_bytes(read_optional_fact(view, COUNT))
+    return int.from_bytes(read_optional_fact(view, COUNT_KEY))
 
 
-def walk(view: View, after: bytes = b"") -> Iterator[tuple[bytes, bytes, bytes]]:
+def walk_tombstones(view: View, after: bytes = b"") -> Iterator[tuple[bytes, bytes, bytes]]:
     """Yield the entries after the row `after`, in order, as row key, bucket id and key."""
-    for index_key, value in view.scan(GRAVES, after + b"\x00" if after else b""):
+    for index_key, value in view.scan(TOMBSTONES, after + b"\x00" if after else b""):
         if value[:1] == FORMAT:
             full_key = value[1:]
             yield index_key, full_key[: row_keys.BASE_BYTES], full_key[row_keys.BASE_BYTES :]

@@ -7,15 +7,15 @@ from collections.abc import Mapping, Sequence
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import chunk_references, set_aside
-from dynamo.kernel.storage.records.chunk_pins import ChunkUses
+from dynamo.kernel.storage.records.chunk_pins import ChunkPins
 
-DELETED_AT_ONCE = 8
+DELETE_BATCH_CHUNKS = 8
 """Chunks that are deleted between two commits, which each unlink can delay by milliseconds."""
 
 
 def delete_unused(
     chunks: Chunks,
-    pins: ChunkUses,
+    pins: ChunkPins,
     digests: Sequence[bytes],
     stale_references: Mapping[bytes, int],
     txn: Transaction,
@@ -27,10 +27,12 @@ def delete_unused(
     chunks of set-aside files stay.
     """
     unused_digests = [
-        d for d in digests if chunk_references.references(txn, d) <= stale_references.get(d, 0)
+        d
+        for d in digests
+        if chunk_references.count_references(txn, d) <= stale_references.get(d, 0)
     ]
     unused_digests = [digest for digest in unused_digests if not set_aside.has_chunk(txn, digest)]
-    pinned_digests = dict.fromkeys(filter(pins.is_used, unused_digests))
+    pinned_digests = dict.fromkeys(filter(pins.is_pinned, unused_digests))
     for digest in unused_digests:
         if digest not in pinned_digests:
             (chunks.set_aside if digest in stale_references else chunks.delete)(digest)

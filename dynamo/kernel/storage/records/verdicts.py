@@ -20,14 +20,14 @@ UNRECOVERABLE = b"u"
 
 
 def read_verdict(view: View, table: str, bucket_id: bytes, key: bytes) -> bytes:
-    return read_optional_fact(view, _row(table, bucket_id, key))[:1]
+    return read_optional_fact(view, _verdict_row_key(table, bucket_id, key))[:1]
 
 
 def put_verdict(txn: Transaction, table: str, bucket_id: bytes, key: bytes, verdict: bytes) -> None:
     if verdict == INTACT:
-        txn.delete("meta", _row(table, bucket_id, key))
+        txn.delete("meta", _verdict_row_key(table, bucket_id, key))
     else:
-        write_fact(txn, _row(table, bucket_id, key), verdict + bucket_id + key)
+        write_fact(txn, _verdict_row_key(table, bucket_id, key), verdict + bucket_id + key)
 
 
 def list_corrupt(view: View) -> Iterator[RecordId]:
@@ -36,5 +36,5 @@ def list_corrupt(view: View) -> Iterator[RecordId]:
             yield full_key[:BASE_BYTES], full_key[BASE_BYTES:]
 
 
-def _row(table: str, bucket_id: bytes, key: bytes) -> bytes:
+def _verdict_row_key(table: str, bucket_id: bytes, key: bytes) -> bytes:
     return PREFIX + blake2b(table.encode() + bucket_id + key, digest_size=16).digest()

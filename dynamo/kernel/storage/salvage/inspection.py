@@ -13,16 +13,16 @@ from itertools import islice
 import attrs
 
 from dynamo.errors import Corrupt
-from dynamo.kernel.storage.bucket_table import COPIES
-from dynamo.kernel.storage.disk.lmdb_file import Gap, Head, LmdbFile
-from dynamo.kernel.storage.disk.lmdb_pages import TREE
+from dynamo.kernel.storage.bucket_table import COPIES_KEY
+from dynamo.kernel.storage.disk.lmdb_file import LmdbFile, MetaPage, UnreadableRange
+from dynamo.kernel.storage.disk.lmdb_pages import TREE_HEADER
 from dynamo.kernel.storage.records import actor_epochs
-from dynamo.kernel.storage.records.key_index import CHANGED, CHANGES
+from dynamo.kernel.storage.records.key_index import CHANGES, CHANGES_CODEC
 from dynamo.kernel.storage.row_codec import META
 from dynamo.kernel.storage.state import layout_store, node_state
 from dynamo.runtime.paths import lexists
 
-SMALL_BYTES = 8 << 20
+SMALL_FILE_BYTES = 8 << 20
 """A file up to this size is read completely at each start."""
 
 SMALL_TABLES = ("meta", "buckets", CHANGES)
@@ -31,19 +31,19 @@ SMALL_TABLES = ("meta", "buckets", CHANGES)
 SAMPLE_ROWS = 16
 """The number of chunk references to sample. Of other large tables, only one row is read."""
 
-VITAL = (
+VITAL_ROWS = (
     node_state.ACTOR,
     node_state.ACTORS_KEY,
     node_state.CLUSTER,
-    COPIES,
+    COPIES_KEY,
     node_state.IDENTITY,
     node_state.INCARNATION,
     actor_epochs.ACTOR_EPOCH,
-    actor_epochs.FLOOR,
-    actor_epochs.GIVEN,
+    actor_epochs.DOT_FLOOR,
+    actor_epochs.ISSUED_BOUND,
     layout_store.LAYOUT_ROW,
     layout_store.PROMISE_ROW,
-    layout_store.FORGOT_ROW,
+    layout_store.LOST_VOTES_ROW,
 )
 """The rows of `meta` that are essential, and that only a rebuild can repair."""
 
@@ -69,7 +69,7 @@ class Inspection:
     is_foreign: bool = False
     """True if an incompatible LMDB build wrote the file, so that it was not checked."""
 
-    def fact(self, row: bytes) -> bytes:
+    def read_fact(self, row: bytes) -> bytes:
         """Return a value of `meta`, or b"" if it is missing or corrupt."""
         try:
             return bytes(META.unseal(row, self.meta.get(row, b"")))
@@ -77,26 +77,26 @@ class Inspection:
             return b""
 
 
-def inspect(path: str, *, is_suspect: bool = False) -> Inspection:
+def inspect_data_file(path: str, *, is_suspect: bool = False) -> Inspection:
     """Check the data file at `path`. Raises `OSError` if it cannot be opened."""
     if not lexists(path):
         return Inspection("it is missing")
     with closing(LmdbFile(path)) as file:
         if file.is_foreign:
             return Inspection(is_foreign=True)
-        if not file.heads:
+        if not file.meta_pages:
             return Inspection("its first pages cannot be read" if file.size else "it is empty")
-        meta_page = file.heads[0]
+        meta_page = file.meta_pages[0]
         missing_bytes = max(meta_page.pages * file.page_bytes - file.size, 0)
         inspection = Inspection(commit=meta_page.commit, missing_bytes=missing_bytes)
-        is_thorough = is_suspect or missing_bytes > 0 or file.size <= SMALL_BYTES
+        is_thorough = is_suspect or missing_bytes > 0 or file.size <= SMALL_FILE_BYTES
         gaps = _read_tables(file, meta_page, inspection, is_thorough)
-        if len(file.heads) < 2:
+        if len(file.meta_pages) < 2:
             inspection.damage = "one of its first two pages cannot be read"
-        elif meta_page.commit - file.heads[1].commit > 1:
+        elif meta_page.commit - file.meta_pages[1].commit > 1:
             inspection.damage = "its first two pages disagree"
         elif gaps:
-            inspection.damage = gaps[0].why
+            inspection.damage = gaps[0].reason
         elif is_thorough:
             try:
                 file.check_free_pages(meta_page)
@@ -107,37 +107,42 @@ def inspect(path: str, *, is_suspect: bool = False) -> Inspection:
         return inspection
 
 
-def read_catalog(file: LmdbFile, meta_page: Head, gaps: list[Gap]) -> dict[str, bytes]:
+def read_catalog(
+    file: LmdbFile, meta_page: MetaPage, gaps: list[UnreadableRange]
+) -> dict[str, bytes]:
     """Return each table's B-tree header by name. Unreadable ranges are appended to `gaps`."""
     trees = {
-        name.decode(errors="replace"): tree for name, tree in file.rows(meta_page.catalog, gaps)
+        name.decode(errors="replace"): tree
+        for name, tree in file.read_rows(meta_page.catalog, gaps)
     }
-    if all(name.isidentifier() and len(tree) == TREE.size for name, tree in trees.items()):
+    if all(name.isidentifier() and len(tree) == TREE_HEADER.size for name, tree in trees.items()):
         return trees
-    gaps.append(Gap(b"", None, "its list of tables is corrupt"))
+    gaps.append(UnreadableRange(b"", None, "its list of tables is corrupt"))
     return {}
 
 
 def read_valid_rows(
-    file: LmdbFile, table: str, tree: bytes, gaps: list[Gap]
+    file: LmdbFile, table: str, tree: bytes, gaps: list[UnreadableRange]
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield a table's rows. Corrupt rows that would prevent startup go to `gaps` instead."""
-    for row, data in file.rows(tree, gaps):
+    for row, data in file.read_rows(tree, gaps):
         try:
             if table == CHANGES:
-                CHANGED.decode(data)
-            elif table == "meta" and row in VITAL:
+                CHANGES_CODEC.decode(data)
+            elif table == "meta" and row in VITAL_ROWS:
                 META.unseal(row, data)
         except Corrupt:
-            gaps.append(Gap(row, row + b"\x00", f"a row of its table {table} is corrupt"))
+            gaps.append(
+                UnreadableRange(row, row + b"\x00", f"a row of its table {table} is corrupt")
+            )
         else:
             yield row, data
 
 
 def _read_tables(
-    file: LmdbFile, meta_page: Head, inspection: Inspection, is_thorough: bool
-) -> list[Gap]:
-    gaps: list[Gap] = []
+    file: LmdbFile, meta_page: MetaPage, inspection: Inspection, is_thorough: bool
+) -> list[UnreadableRange]:
+    gaps: list[UnreadableRange] = []
     for table, tree in read_catalog(file, meta_page, gaps).items():
         rows = read_valid_rows(file, table, tree, gaps)
         if table == "meta":

@@ -32,7 +32,7 @@ from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX, TABLES, Engine, Transaction, View
-from dynamo.kernel.storage.disk.lmdb_file import Gap, LmdbFile
+from dynamo.kernel.storage.disk.lmdb_file import LmdbFile, UnreadableRange
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.records import (
     bodies,
@@ -62,7 +62,7 @@ from dynamo.kernel.storage.row_codec import (
 )
 from dynamo.kernel.storage.salvage.inspection import read_catalog, read_valid_rows
 
-DERIVED = ("refs", tombstone_index.GRAVES, "feeds", "trees", "bucket_index")
+DERIVED_TABLES = ("refs", tombstone_index.TOMBSTONES, "feeds", "trees", "bucket_index")
 """Tables that are not copied. Change feed readers rescan their bucket when the log is new."""
 
 BATCH_ROWS = 4000
@@ -73,7 +73,7 @@ BODY_ROWS = 500
 NAMES_MAX = 100_000
 """The maximum number of file names that a report lists as lost, and as possibly stale."""
 
-EVERYTHING = Gap(b"", None, "")
+FULL_RANGE = UnreadableRange(b"", None, "")
 
 
 @attrs.define
@@ -83,16 +83,16 @@ class RebuildOutcome:
     records: int = 0
     """The number of records in the new store."""
 
-    lost: int = 0
+    lost_count: int = 0
     """The number of records known to be lost that had no other replica."""
 
-    uncertain: int = 0
+    uncertain_count: int = 0
     """The number of records recovered from orphaned pages, which may be stale."""
 
     lost_names: list[str] = attrs.field(factory=list)
     uncertain_names: list[str] = attrs.field(factory=list)
 
-    has_unknown: bool = False
+    has_unknown_losses: bool = False
     """True if further records may be lost whose keys are unknown."""
 
     has_lost_buckets: bool = False
@@ -100,7 +100,7 @@ class RebuildOutcome:
 
 
 @attrs.define
-class Rebuild:
+class StoreRebuilder:
     """Salvages the corrupt `file` (None if it is missing) into the empty `engine`."""
 
     file: LmdbFile | None
@@ -112,17 +112,17 @@ class Rebuild:
     copies: int
     """The default replication factor."""
 
-    losses: RebuildOutcome = attrs.field(factory=RebuildOutcome)
+    outcome: RebuildOutcome = attrs.field(factory=RebuildOutcome)
     meta: dict[bytes, bytes] = attrs.field(factory=dict)
     """The readable rows of `meta`. The caller decides which ones to copy."""
 
-    stray_meta: list[tuple[bytes, bytes]] = attrs.field(factory=list)
-    gaps: dict[str, list[Gap]] = attrs.field(factory=lambda: defaultdict(list))
-    retaining: list[bytes] = attrs.field(factory=list, init=False)
+    orphaned_meta: list[tuple[bytes, bytes]] = attrs.field(factory=list)
+    gaps: dict[str, list[UnreadableRange]] = attrs.field(factory=lambda: defaultdict(list))
+    retaining_names: list[bytes] = attrs.field(factory=list, init=False)
     """The bucket names with retained or undeleted data."""
 
     _buckets: dict[bytes, Bucket] = attrs.field(factory=dict)
-    _ranges: row_keys.Ranges = attrs.field(factory=row_keys.Ranges)
+    _ranges: row_keys.NestedRanges = attrs.field(factory=row_keys.NestedRanges)
     _unconfirmed: set[bytes] = attrs.field(factory=set)
     """The keys of orphaned records that the key index does not confirm."""
 
@@ -134,58 +134,68 @@ class Rebuild:
 
     def complete(self) -> None:
         """After `copy_tables`, recover orphaned rows and derived data. Raises `StorageFault`."""
-        self._in_batches(list(self._rows(CHANGES)), _apply_changes)
+        self._commit_in_batches(list(self._scan_table(CHANGES)), _apply_changes)
         if self.file is not None and any(self.gaps.values()):
-            self._in_batches(self.file.read_orphaned_rows(), self._salvage_orphaned_row, BODY_ROWS)
-        for row, data in self._rows("buckets"):
+            self._commit_in_batches(
+                self.file.read_orphaned_rows(), self._salvage_orphaned_row, BODY_ROWS
+            )
+        for row, data in self._scan_table("buckets"):
             if bucket := STATE.decode_intact(row, data):
                 self._buckets |= {bucket.bucket_id: bucket, **bucket.stored_buckets()}
                 if bucket.is_retaining:
-                    self.retaining.append(row)
-        self._in_batches(self._rows(PLACES), self._check_entry)
+                    self.retaining_names.append(row)
+        self._commit_in_batches(self._scan_table(PLACES), self._check_entry)
         is_index_lost = bool(self.gaps[PLACES] or self.gaps[CHANGES])
         if is_index_lost and self.gaps["records"]:
-            self._in_batches(self._rows(bodies.BODIES, BODY_ROWS), self._check_body, BODY_ROWS)
-        self._derive_all("records")
-        self._targets = list(hints.named_targets(self.meta.items()))
-        self._in_batches(self._rows(hints.HINTS), self._check_hint)
-        self._derive_all(HELD)
-        self._in_batches(self._rows(fragment_rows.FRAGMENTS, BODY_ROWS), _count_fragment, BODY_ROWS)
-        sole_outcome(self.engine.commit([frees_space(set_aside.forget_totals)]))
-        self._in_batches(self._rows(set_aside.ASIDE, BODY_ROWS), set_aside.restore_row, BODY_ROWS)
-        self.losses.has_unknown = self._is_behind or (is_index_lost and bool(self.gaps["records"]))
-        self.losses.has_lost_buckets = bool(self.gaps["buckets"])
+            self._commit_in_batches(
+                self._scan_table(bodies.BODIES, BODY_ROWS), self._check_body, BODY_ROWS
+            )
+        self._index_table("records")
+        self._targets = list(hints.parse_target_names(self.meta.items()))
+        self._commit_in_batches(self._scan_table(hints.HINTS), self._check_hint)
+        self._index_table(HELD)
+        self._commit_in_batches(
+            self._scan_table(fragment_rows.FRAGMENTS, BODY_ROWS), _count_fragment, BODY_ROWS
+        )
+        sole_outcome(self.engine.commit([frees_space(set_aside.delete_totals)]))
+        self._commit_in_batches(
+            self._scan_table(set_aside.ASIDE, BODY_ROWS), set_aside.restore_row, BODY_ROWS
+        )
+        self.outcome.has_unknown_losses = self._is_behind or (
+            is_index_lost and bool(self.gaps["records"])
+        )
+        self.outcome.has_lost_buckets = bool(self.gaps["buckets"])
 
     def copy_tables(self) -> None:
         """Copy all reachable rows, and record the unreadable ranges. Raises `StorageFault`."""
         file = self.file
         trees = {}
-        for meta_page in file.heads if file else ():
+        for meta_page in file.meta_pages if file else ():
             assert file is not None
             # LMDB keeps all pages of the commit before the last one.
             if trees := read_catalog(file, meta_page, []):
-                self._is_behind = meta_page.commit - file.heads[-1].commit != 1
+                self._is_behind = meta_page.commit - file.meta_pages[-1].commit != 1
                 break
         if file is None or "meta" not in trees:
-            self.gaps.update({table: [EVERYTHING] for table in TABLES})
+            self.gaps.update({table: [FULL_RANGE] for table in TABLES})
             return
         for table in TABLES:
-            if table in trees and table not in DERIVED:
+            if table in trees and table not in DERIVED_TABLES:
                 rows = read_valid_rows(file, table, trees[table], self.gaps[table])
                 if table == "meta":
                     self.meta = dict(rows)
                     continue
                 batch_rows = BODY_ROWS if table in (bodies.BODIES, set_aside.ASIDE) else BATCH_ROWS
-                self._in_batches(rows, partial(_copy_row, table), batch_rows)
+                self._commit_in_batches(rows, partial(_copy_row, table), batch_rows)
 
     def _salvage_orphaned_row(self, txn: Transaction, row: bytes, data: bytes) -> None:
         if not 0 < len(row) <= KEY_BYTES_MAX:
             return
         if self.gaps["meta"] and _may_be_fact(row, data):
-            self.stray_meta.append((row, data))
+            self.orphaned_meta.append((row, data))
         if self._is_in_gap(set_aside.ASIDE, row) and set_aside.FILE_ROW.decode_intact(row, data):
             txn.put(set_aside.ASIDE, row, data)  # These rows never change, so it is not stale.
-        if self.gaps[PLACES] == [EVERYTHING] and not (self.is_alone or self.copies == 1):
+        if self.gaps[PLACES] == [FULL_RANGE] and not (self.is_alone or self.copies == 1):
             return  # Without the key index, no record can be confirmed.
         for table, salvage in (
             ("records", self._salvage_record),
@@ -198,7 +208,7 @@ class Rebuild:
                     return
 
     def _salvage_record(self, txn: Transaction, row: bytes, data: bytes) -> None:
-        if not data and len(row) == row_keys.BASE_BYTES + row_keys.SEGMENT + 1:
+        if not data and len(row) == row_keys.BASE_BYTES + row_keys.SEGMENT_BYTES + 1:
             txn.put("records", row, data)  # The marker row of a long key's prefix.
             return
         record = RECORD_ROWS["records"].decode(row, data)
@@ -212,13 +222,13 @@ class Rebuild:
             if existing_data is not None:
                 existing_record = RECORD_ROWS["records"].decode(row, existing_data)
                 record = existing_record.merge_own(record, may_be_latest=True)
-        form = PACKED_FORMAT if bodies.is_separated(record) else ROW_FORMAT
+        form = PACKED_FORMAT if bodies.has_body_rows(record) else ROW_FORMAT
         txn.put("records", row, RECORD_ROWS["records"].encode(row, record, form))
 
     def _is_confirmed(self, view: View, row: bytes, record: Record) -> bool:
         """Return True if the key index has the fingerprint of this record."""
         index_key = key_index.index_row(row[: row_keys.BASE_BYTES], row[row_keys.BASE_BYTES :])
-        entry = _entry(view, index_key)
+        entry = _read_index_entry(view, index_key)
         is_equal = entry is not None and entry.fingerprint == fingerprint(index_key, record)
         return is_equal and not self.gaps[CHANGES]
 
@@ -233,20 +243,20 @@ class Rebuild:
 
     def _check_entry(self, txn: Transaction, index_key: bytes, data: bytes) -> None:
         """Reconcile a key index entry with its record, which may be missing."""
-        entry = _entry(txn, index_key)
+        entry = _read_index_entry(txn, index_key)
         if entry is not None and key_index.index_row(entry.bucket_id, entry.key) == index_key:
-            row = row_keys.row(entry.bucket_id, entry.key)
+            row = row_keys.row_key(entry.bucket_id, entry.key)
             if txn.get("records", row) is not None:
-                row_keys.mark(txn, "records", entry.bucket_id, entry.key)
+                row_keys.put_markers(txn, "records", entry.bucket_id, entry.key)
                 return
             if self._is_in_gap("records", row):
-                self._lose(txn, entry.bucket_id, entry.key)
+                self._mark_lost(txn, entry.bucket_id, entry.key)
                 return
         txn.delete(PLACES, index_key)
 
     def _check_body(self, txn: Transaction, body_row: bytes, data: bytes) -> None:
         """Identify a lost record from the key of its body row, unless that row is orphaned."""
-        table, row = bodies.record_of(body_row)
+        table, row = bodies.locate_record(body_row)
         bucket_id = row[: row_keys.BASE_BYTES]
         key = row[row_keys.BASE_BYTES :]
         is_in_lost_range = (
@@ -257,23 +267,23 @@ class Rebuild:
             and txn.get(table, row) is None
             and not self._is_in_gap(bodies.BODIES, body_row)
         ):
-            self._lose(txn, bucket_id, key)
+            self._mark_lost(txn, bucket_id, key)
 
-    def _lose(self, txn: Transaction, bucket_id: bytes, key: bytes) -> None:
+    def _mark_lost(self, txn: Transaction, bucket_id: bytes, key: bytes) -> None:
         """Drop a lost record for recovery from peers, or mark it corrupt if it has no replica."""
         if self._is_only_copy(bucket_id):
-            row = row_keys.mark(txn, "records", bucket_id, key)
+            row = row_keys.put_markers(txn, "records", bucket_id, key)
             txn.put("records", row, CORRUPTED_ROWS["records"].encode(row, CorruptedRow(EMPTY, b"")))
             return
-        _forget(txn, bucket_id, key)
+        _drop_record(txn, bucket_id, key)
 
     def _check_hint(self, txn: Transaction, row: bytes, data: bytes) -> None:
         """Delete a hint whose record or target name is lost."""
         hint = HINT.decode_intact(row, data)
         is_needed = hint is None  # The scrub finds the key of a corrupt hint.
         for table in RECORD_ROWS:
-            if hint and txn.get(table, row_keys.row(hint.bucket_id, hint.key)) is not None:
-                row_keys.mark(txn, table, hint.bucket_id, hint.key)
+            if hint and txn.get(table, row_keys.row_key(hint.bucket_id, hint.key)) is not None:
+                row_keys.put_markers(txn, table, hint.bucket_id, hint.key)
                 is_needed = True
         if not (is_needed and row.startswith(tuple(self._targets))):
             txn.delete(hints.HINTS, row)
@@ -287,25 +297,25 @@ class Rebuild:
             return True
         if self.gaps[HELD] and bucket_id not in self._buckets and not self.gaps["buckets"]:
             # The row is the suffix of a long key whose prefix is lost, or its bucket is deleted.
-            txn.delete(HELD, row_keys.row(bucket_id, key))
+            txn.delete(HELD, row_keys.row_key(bucket_id, key))
             return False
         hints.put_hint(txn, CommitEffects(), hints.UNKNOWN_TARGET, bucket_id, key)
         return True
 
-    def _derive_all(self, table: str) -> None:
-        for row, data in self._rows(table):
+    def _index_table(self, table: str) -> None:
+        for row, data in self._scan_table(table):
             if not data:
                 self._ranges.add(row)
-        self._in_batches(self._rows(table), partial(self._derive, table))
+        self._commit_in_batches(self._scan_table(table), partial(self._index_record, table))
 
-    def _derive(self, table: str, txn: Transaction, row: bytes, data: bytes) -> None:
+    def _index_record(self, table: str, txn: Transaction, row: bytes, data: bytes) -> None:
         """Validate a record, and add it to the indexes, reference counts and sizes."""
         if not data:
             return
-        bucket_id, key_prefix = self._ranges.origin(row[: row_keys.BASE_BYTES])
+        bucket_id, key_prefix = self._ranges.resolve_base(row[: row_keys.BASE_BYTES])
         key = key_prefix + row[row_keys.BASE_BYTES :]
         stored = record_rows.read_verified(txn, table, bucket_id, key)
-        if table == "records" and not self._accept(txn, bucket_id, key, stored):
+        if table == "records" and not self._accept_owned(txn, bucket_id, key, stored):
             return
         if table == HELD and not self._accept_held(txn, bucket_id, key):
             return
@@ -314,50 +324,50 @@ class Rebuild:
         if table == "records" and not stored.is_corrupt:
             effects = CommitEffects()
             key_index.update_index(effects, bucket_id, key, EMPTY, stored.record)
-            for index_key, entry, _ in effects.moved:
-                if _entry(txn, index_key) != entry:
+            for index_key, entry, _ in effects.index_changes:
+                if _read_index_entry(txn, index_key) != entry:
                     key_index.put_rows(txn, [(index_key, entry)], {})
-            tombstone_index.note(txn, bucket_id, key, EMPTY, stored.record)
+            tombstone_index.update_tombstone_index(txn, bucket_id, key, EMPTY, stored.record)
             bucket_sizes.count_change(effects.sizes, bucket_id, key, EMPTY, stored.record)
-            bucket_sizes.add_up(txn, effects.sizes.items())
-            self.losses.records += 1
+            bucket_sizes.store_changes(txn, effects.sizes.items())
+            self.outcome.records += 1
 
-    def _accept(
+    def _accept_owned(
         self, txn: Transaction, bucket_id: bytes, key: bytes, stored: record_rows.StoredRecord
     ) -> bool:
         """Decide whether to keep an owned record, and report it if it is lost or uncertain."""
-        outcome = self.losses
+        outcome = self.outcome
         is_only_copy = self._is_only_copy(bucket_id)
         is_lost = stored.is_corrupt
         if self.gaps["records"] and bucket_id not in self._buckets and not is_only_copy:
             # The row may be the suffix of a long key whose prefix is lost.
-            _forget(txn, bucket_id, key)
+            _drop_record(txn, bucket_id, key)
             return False
-        if row_keys.row(bucket_id, key) in self._unconfirmed:
+        if row_keys.row_key(bucket_id, key) in self._unconfirmed:
             index_key = key_index.index_row(bucket_id, key)
-            entry = _entry(txn, index_key)
+            entry = _read_index_entry(txn, index_key)
             is_indexed = not (self.gaps[CHANGES] or self._is_in_gap(PLACES, index_key))
             if entry is None and (is_indexed or not is_only_copy):
-                _forget(txn, bucket_id, key)
+                _drop_record(txn, bucket_id, key)
                 return False
             if not is_only_copy or (
                 is_indexed and entry and entry.fingerprint != fingerprint(index_key, stored.record)
             ):
-                self._lose(txn, bucket_id, key)
+                self._mark_lost(txn, bucket_id, key)
                 is_lost = True
             elif not (is_indexed or is_lost) and stored.record.versions:
-                outcome.uncertain += 1
-                self._name(outcome.uncertain_names, bucket_id, key)
+                outcome.uncertain_count += 1
+                self._list_file_name(outcome.uncertain_names, bucket_id, key)
         elif stored.is_unmarked:
-            self._lose(txn, bucket_id, key)
+            self._mark_lost(txn, bucket_id, key)
         if is_lost and is_only_copy:
-            outcome.lost += 1
-            if outcome.lost <= NAMES_MAX:
+            outcome.lost_count += 1
+            if outcome.lost_count <= NAMES_MAX:
                 verdicts.put_verdict(txn, "records", bucket_id, key, verdicts.CORRUPT)
-            self._name(outcome.lost_names, bucket_id, key)
+            self._list_file_name(outcome.lost_names, bucket_id, key)
         return not is_lost or (stored.is_corrupt and not stored.is_unmarked)
 
-    def _name(self, names: list[str], bucket_id: bytes, key: bytes) -> None:
+    def _list_file_name(self, names: list[str], bucket_id: bytes, key: bytes) -> None:
         bucket = self._buckets.get(bucket_id)
         if len(names) < NAMES_MAX:
             file_name = key.partition(b"\0")[0].decode(errors="replace")
@@ -372,14 +382,16 @@ class Rebuild:
         index = bisect_right(gaps, row, key=attrgetter("start"))
         return index > 0 and gaps[index - 1].has(row)
 
-    def _rows(self, table: str, batch_rows: int = BATCH_ROWS) -> Iterator[tuple[bytes, bytes]]:
+    def _scan_table(
+        self, table: str, batch_rows: int = BATCH_ROWS
+    ) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over a table of the new store, allowing commits during the iteration."""
         start = b""
         while rows := list(islice(self.engine.view().scan(table, start), batch_rows)):
             yield from rows
             start = rows[-1][0] + b"\x00"
 
-    def _in_batches(
+    def _commit_in_batches(
         self,
         rows: Iterable[tuple[bytes, bytes]],
         handle_row: Callable[[Transaction, bytes, bytes], None],
@@ -403,7 +415,7 @@ def _copy_row(table: str, txn: Transaction, row: bytes, data: bytes) -> None:
 
 
 def _apply_changes(txn: Transaction, log_key: bytes, data: bytes) -> None:
-    for entry in key_index.CHANGED.decode(data):
+    for entry in key_index.CHANGES_CODEC.decode(data):
         key_index.put_rows(txn, [(key_index.index_row(entry.bucket_id, entry.key), entry)], {})
     txn.delete(CHANGES, log_key)
 
@@ -429,13 +441,13 @@ def _may_be_fact(row: bytes, data: bytes) -> bool:
     return len(row) < 32 and row.replace(b" ", b"").isalnum() and data[:1] == ROW_FORMAT
 
 
-def _entry(view: View, index_key: bytes) -> IndexEntry | None:
+def _read_index_entry(view: View, index_key: bytes) -> IndexEntry | None:
     try:
         return key_index.read_row(index_key, view.get(PLACES, index_key) or b"")
     except Corrupt:
         return None
 
 
-def _forget(txn: Transaction, bucket_id: bytes, key: bytes) -> None:
-    txn.delete("records", row_keys.row(bucket_id, key))
+def _drop_record(txn: Transaction, bucket_id: bytes, key: bytes) -> None:
+    txn.delete("records", row_keys.row_key(bucket_id, key))
     txn.delete(PLACES, key_index.index_row(bucket_id, key))

@@ -28,16 +28,16 @@ def recheck_lost_records(store_dir: Path, txn: Transaction) -> int:
     drop_cache(path := str(store_dir / folder.decode() / DATA_FILE))
     with suppress(OSError), closing(LmdbFile(path)) as file:
         # A single meta page may describe the commit before the last one.
-        trees = read_catalog(file, file.heads[0], []) if len(file.heads) == 2 else {}
+        trees = read_catalog(file, file.meta_pages[0], []) if len(file.meta_pages) == 2 else {}
         for record_id in verdicts.list_corrupt(txn):
-            stored = record_rows.look(txn, RECORDS, *record_id)
+            stored = record_rows.read_stored(txn, RECORDS, *record_id)
             if stored.corrupt_bytes != b"":
                 continue  # This damage came after the rebuild.
             with suppress(Corrupt, KeyError):
-                data = file.find(trees[RECORDS], row := row_keys.row(*record_id))
+                data = file.find_value(trees[RECORDS], row := row_keys.row_key(*record_id))
                 record = RECORD_ROWS[RECORDS].decode(row, data)
-                for body_row, _ in bodies.stored_apart(RECORDS, row, record):
-                    BODY.unseal(body_row, body := file.find(trees[bodies.BODIES], body_row))
+                for body_row, _ in bodies.list_body_rows(RECORDS, row, record):
+                    BODY.unseal(body_row, body := file.find_value(trees[bodies.BODIES], body_row))
                     txn.put(bodies.BODIES, body_row, body)
                 placeholder = CorruptedRow(stored.record, data)
                 txn.put(RECORDS, row, CORRUPTED_ROWS[RECORDS].encode(row, placeholder))

@@ -17,11 +17,11 @@ import attrs
 
 from dynamo.errors import Corrupt, StorageFull
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.disk.files import bytes_free, is_full, write_file
+from dynamo.kernel.storage.disk.files import bytes_free, is_disk_full, write_file
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.lmdb_file import LmdbFile
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
-from dynamo.kernel.storage.disk.quarantine import DAMAGED, LOST_FILES, REPORT
+from dynamo.kernel.storage.disk.quarantine import DAMAGED_PREFIX, LOST_FILES, REPORT_FILE
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.records import (
@@ -32,9 +32,9 @@ from dynamo.kernel.storage.records import (
     set_aside,
     tombstone_index,
 )
-from dynamo.kernel.storage.records.row_repair import SCRUBBING
+from dynamo.kernel.storage.records.row_repair import SCRUB_POSITION_KEY
 from dynamo.kernel.storage.row_codec import LAYOUT, META, ROW_FORMAT
-from dynamo.kernel.storage.salvage.rebuild import Rebuild, RebuildOutcome
+from dynamo.kernel.storage.salvage.rebuild import RebuildOutcome, StoreRebuilder
 from dynamo.kernel.storage.salvage.recheck import REBUILT_FROM
 from dynamo.kernel.storage.state import layout_store, node_state, store_format
 from dynamo.runtime.atomic_file import sync_directory
@@ -43,23 +43,23 @@ from dynamo.text.phrases import format_count, format_size
 
 WORK_FOLDER = "rebuilding"
 
-DERIVED = (
-    bucket_sizes.TOTALS,
-    bucket_sizes.SIZE,
-    actor_epochs.DOUBTFUL,
-    SCRUBBING,
+DERIVED_PREFIXES = (
+    bucket_sizes.TOTALS_KEY,
+    bucket_sizes.SIZE_PREFIX,
+    actor_epochs.RECOUNT_REQUEST,
+    SCRUB_POSITION_KEY,
     REBUILT_FROM,
-    tombstone_index.COUNT,
+    tombstone_index.COUNT_KEY,
     hints.COUNT_PREFIX,
-    chunk_references.PENDING,
-    chunk_references.DIGESTS,
+    chunk_references.PENDING_PREFIX,
+    chunk_references.DIGESTS_PREFIX,
     store_format.PREFIX,
-    node_state.FILE,
+    node_state.INODE_KEY,
     node_state.STORE_EPOCH,
 )
 """Key prefixes in `meta` that describe the old store, and are not copied."""
 
-HARMLESS = (node_state.CLUSTER, node_state.REMEMBERED_KEY, layout_store.OUT_ROW)
+HARMLESS_ROWS = (node_state.CLUSTER, node_state.MEMBERS_KEY, layout_store.OUT_ROW)
 """Rows of `meta` that are safe to keep even if they are stale or the others are lost."""
 
 
@@ -91,19 +91,23 @@ def replace_store(folder: Path, inputs: RebuildInputs) -> tuple[str, bool]:
     """
     data_file = folder / DATA_FILE
     work_dir = folder / WORK_FOLDER
-    archive_dir = next(path for n in count(1) if not exists(path := folder / f"{DAMAGED}{n}"))
+    archive_dir = next(
+        path for n in count(1) if not exists(path := folder / f"{DAMAGED_PREFIX}{n}")
+    )
     facts = inputs.facts | {REBUILT_FROM: archive_dir.name.encode()}
     shutil.rmtree(work_dir, ignore_errors=True)
     try:
-        outcome = _rebuild(data_file, work_dir, attrs.evolve(inputs, facts=facts))
-        report, is_loss = _summary(outcome, inputs, archive_dir, exists(data_file))
+        outcome = _rebuild_store(data_file, work_dir, attrs.evolve(inputs, facts=facts))
+        report, is_loss = _compose_report(outcome, inputs, archive_dir, exists(data_file))
         archive_dir.mkdir()
-        write_file(str(archive_dir / REPORT), f"{report}\n".encode(), sync=True)
+        write_file(str(archive_dir / REPORT_FILE), f"{report}\n".encode(), sync=True)
         if is_loss:
-            write_file(str(archive_dir / LOST_FILES), _names(outcome).encode(), sync=True)
-        _swap(data_file, work_dir / DATA_FILE, archive_dir / DATA_FILE)
+            write_file(
+                str(archive_dir / LOST_FILES), _format_lost_files(outcome).encode(), sync=True
+            )
+        _swap_data_file(data_file, work_dir / DATA_FILE, archive_dir / DATA_FILE)
     except (StorageFull, OSError) as error:
-        if isinstance(error, OSError) and not is_full(error.errno):
+        if isinstance(error, OSError) and not is_disk_full(error.errno):
             raise
         shutil.rmtree(work_dir, ignore_errors=True)
         size = data_file.stat().st_size if exists(data_file) else 0
@@ -117,41 +121,45 @@ def replace_store(folder: Path, inputs: RebuildInputs) -> tuple[str, bool]:
     return report, is_loss
 
 
-def _rebuild(data_file: Path, work_dir: Path, inputs: RebuildInputs) -> RebuildOutcome:
+def _rebuild_store(data_file: Path, work_dir: Path, inputs: RebuildInputs) -> RebuildOutcome:
     with ExitStack() as stack:
         file = stack.enter_context(closing(LmdbFile(str(data_file)))) if exists(data_file) else None
         engine = stack.enter_context(closing(LmdbEngine(work_dir)))
-        rebuilder = Rebuild(file, engine, inputs.is_alone, inputs.copies)
+        rebuilder = StoreRebuilder(file, engine, inputs.is_alone, inputs.copies)
         rebuilder.copy_tables()
         finish_store(rebuilder, inputs)
-        return rebuilder.losses
+        return rebuilder.outcome
 
 
-def finish_store(rebuilder: Rebuild, inputs: RebuildInputs) -> None:
+def finish_store(rebuilder: StoreRebuilder, inputs: RebuildInputs) -> None:
     """Complete a rebuild whose tables are copied, so that a node can start from the result."""
     rebuilder.complete()
-    sole_outcome(rebuilder.engine.commit([frees_space(partial(_write_state, rebuilder, inputs))]))
+    sole_outcome(
+        rebuilder.engine.commit([frees_space(partial(_write_node_state, rebuilder, inputs))])
+    )
 
 
-def _write_state(rebuilder: Rebuild, inputs: RebuildInputs, txn: Transaction) -> None:
+def _write_node_state(rebuilder: StoreRebuilder, inputs: RebuildInputs, txn: Transaction) -> None:
     """Write the node's metadata. If any of it is lost, the node rejoins with a new identity."""
-    meta_rows = dict([*rebuilder.stray_meta, *rebuilder.meta.items()])
-    format_version = store_format.format_in(meta_rows)
+    meta_rows = dict([*rebuilder.orphaned_meta, *rebuilder.meta.items()])
+    format_version = store_format.highest_format(meta_rows)
     store_format.check_format(format_version, [])
     # If the format number is lost, assume the newest format of this release.
     store_format.raise_format(
-        txn, max(format_version or max(store_format.FORMATS), store_format.USUAL)
+        txn, max(format_version or max(store_format.FORMATS), store_format.BASE_FORMAT)
     )
-    for name in rebuilder.retaining:
+    for name in rebuilder.retaining_names:
         store_format.mark_retaining(txn, name, True)
     set_aside.update_barrier(txn)
     for row, value in inputs.facts.items():
         write_fact(txn, row, value)
     is_meta_intact = not rebuilder.gaps["meta"]
     for row, data in meta_rows.items():
-        if (is_meta_intact and not row.startswith(DERIVED)) or row.startswith(hints.TARGET_PREFIX):
+        if (is_meta_intact and not row.startswith(DERIVED_PREFIXES)) or row.startswith(
+            hints.TARGET_PREFIX
+        ):
             txn.put("meta", row, data)
-        elif row in HARMLESS and (row in rebuilder.meta or row not in inputs.facts):
+        elif row in HARMLESS_ROWS and (row in rebuilder.meta or row not in inputs.facts):
             with suppress(Corrupt):
                 write_fact(txn, row, bytes(META.unseal(row, data)))
     actor_epochs.start_actor_epoch(txn, inputs.actor_epoch)
@@ -164,7 +172,7 @@ def _write_state(rebuilder: Rebuild, inputs: RebuildInputs, txn: Transaction) ->
         layout_store.record_lost_votes(txn, LAYOUT.decode(layout).version + 1)
 
 
-def _swap(data_file: Path, new_file: Path, archived_file: Path) -> None:
+def _swap_data_file(data_file: Path, new_file: Path, archived_file: Path) -> None:
     if exists(data_file):
         try:
             os.link(data_file, archived_file)
@@ -176,7 +184,7 @@ def _swap(data_file: Path, new_file: Path, archived_file: Path) -> None:
     sync_directory(str(data_file.parent))
 
 
-def _summary(
+def _compose_report(
     outcome: RebuildOutcome, inputs: RebuildInputs, archive_dir: Path, is_archived: bool
 ) -> tuple[str, bool]:
     """Return the report on a rebuild, and whether data may be permanently lost."""
@@ -185,16 +193,18 @@ def _summary(
         f"The node has built a new store, with {format_count(outcome.records, 'record')} of files.",
     ]
     loss_notes = []
-    if outcome.lost:
-        loss_notes.append(f"It has lost the only copy of {format_count(outcome.lost, 'file')}.")
-    if outcome.uncertain:
+    if outcome.lost_count:
         loss_notes.append(
-            f"It has found {format_count(outcome.uncertain, 'file')} only in orphaned pages. "
+            f"It has lost the only copy of {format_count(outcome.lost_count, 'file')}."
+        )
+    if outcome.uncertain_count:
+        loss_notes.append(
+            f"It has found {format_count(outcome.uncertain_count, 'file')} only in orphaned pages. "
             "Such a file may be outdated, or may have been deleted."
         )
-    if outcome.lost or outcome.uncertain:
+    if outcome.lost_count or outcome.uncertain_count:
         loss_notes.append(f"{archive_dir / LOST_FILES} lists their names.")
-    if outcome.has_unknown and (inputs.is_alone or inputs.copies == 1):
+    if outcome.has_unknown_losses and (inputs.is_alone or inputs.copies == 1):
         loss_notes.append(
             "Other files or their latest changes may be lost, whose names are not known."
         )
@@ -211,7 +221,7 @@ def _summary(
     return " ".join([*report, *loss_notes, *archive_notes]), bool(loss_notes)
 
 
-def _names(outcome: RebuildOutcome) -> str:
+def _format_lost_files(outcome: RebuildOutcome) -> str:
     lines = [f"lost\t{name}\n" for name in dict.fromkeys(outcome.lost_names)]
     lines += [f"uncertain\t{name}\n" for name in dict.fromkeys(outcome.uncertain_names)]
     return "".join(lines)

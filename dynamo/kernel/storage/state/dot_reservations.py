@@ -41,33 +41,33 @@ class DotReserver:
 
     reservations: Reservations = attrs.field(factory=Reservations)
 
-    _marked: bool = False
+    _has_marker: bool = False
     """True once the marker that forces a new actor epoch after a crash is on disk."""
 
     _keeps_marker: bool = False
 
-    _waiting: list[Deferred[Any]] = attrs.field(factory=list)
-    """Callers of `renew` that wait for the new actor epoch."""
+    _renew_waiters: list[Deferred[Any]] = attrs.field(factory=list)
+    """Callers of `renew_epoch` that wait for the new actor epoch."""
 
-    _last: int = 0
+    _max_reserved: int = 0
     """The highest counter that this process has reserved."""
 
-    def ready(self) -> Deferred[Any]:
+    def persist_marker(self) -> Deferred[Any]:
         """Persist the marker that forces a new actor epoch after a crash. Must precede
         `reserve`."""
-        if self._marked:
+        if self._has_marker:
             return succeed(None)
 
         def job(txn: Transaction, _: object) -> None:
-            self.records.leave_spent_epoch(txn)
-            write_fact(txn, actor_epochs.RESERVING, b"")
+            self.records.leave_retired_epoch(txn)
+            write_fact(txn, actor_epochs.RESERVATION_MARKER, b"")
 
-        return self.records.submit(job, frees_space=True).addCallback(self._mark)
+        return self.records.submit(job, frees_space=True).addCallback(self._marker_stored)
 
-    def keep_marker(self) -> bool:
+    def retain_marker(self) -> bool:
         """If the reservation marker is on disk, retain it even at shutdown, and return True."""
-        self._keeps_marker = self._marked
-        return self._marked
+        self._keeps_marker = self._has_marker
+        return self._has_marker
 
     def reserve(
         self,
@@ -75,23 +75,23 @@ class DotReserver:
         write_id: bytes,
         context: Context | None,
         *,
-        more: Record | None = None,
+        peer_record: Record | None = None,
         latest: bool = False,
     ) -> ReserveReply:
         """Reserve a dot for a write. An empty `write_id` means a delete, which needs no dot.
 
-        `context` is the client's causal context, or None to supersede all local versions. `more` is
-        the other owners' record, if this node has lost its own. Call only after `ready` has fired.
+        `context` is the client's causal context, or None to supersede all local versions. `peer_record` is
+        the other owners' record, if this node has lost its own. Call only after `persist_marker` has fired.
 
         Raise `NoSuchBucket`, `Corrupt` or `Overloaded`. On `UnissuedDot`, the caller must await
-        `renew` and retry.
+        `renew_epoch` and retry.
         """
         bucket_id, _ = record_id
-        self.records.buckets.refuse_deleted(bucket_id)
-        local_record, is_lost = self.records.read_replaced(*record_id, whole=False)
+        self.records.buckets.require_not_deleted(bucket_id)
+        local_record, is_lost = self.records.read_replaced(*record_id, with_body=False)
         view = self.records.engine.view()
         min_counter, stamp = actor_epochs.min_dot(view, self.actor())
-        known_record = local_record.merge(more or EMPTY, latest=latest)
+        known_record = local_record.merge(peer_record or EMPTY, latest=latest)
         write_context = context
         if write_context is None:
             write_context = join_contexts(
@@ -103,7 +103,7 @@ class DotReserver:
         if prior_version is not None or survivors.versions:
             # Reread with bodies, since the reply will contain versions.
             known_record = self.records.read_replaced(*record_id)[0].merge(
-                more or EMPTY, latest=latest
+                peer_record or EMPTY, latest=latest
             )
             if prior_version is not None and write_id:
                 # A late or duplicate request must not supersede anything further.
@@ -136,7 +136,7 @@ class DotReserver:
             view, actor, min_counter, join_contexts(local_record.context, context or {})
         )
         if len(self.reservations) > OPEN_MAX // 2:
-            self.renew()
+            self.renew_epoch()
         dot = self.reservations.reserve(
             record_id,
             write_id,
@@ -153,29 +153,29 @@ class DotReserver:
         max_counter = max(
             min_counter, actor_epochs.highest_counter(view, actor, context) if context else 0
         )
-        if max_counter > self._last and max_counter > actor_epochs.issued_bound(view):
+        if max_counter > self._max_reserved and max_counter > actor_epochs.issued_bound(view):
             raise UnissuedDot(
                 f"A request or record names version {max_counter} of {actor}, which never existed."
             )
 
-    def settle(self, record_id: RecordId, local_record: Record) -> None:
+    def release_stored(self, record_id: RecordId, local_record: Record) -> None:
         """Release a key's reservations that its `local_record` already contains."""
         if self.reservations:
-            self.reservations.close_known(record_id, local_record)
+            self.reservations.release_arrived(record_id, local_record)
 
     def close(self) -> Deferred[Any]:
         """Clear the crash marker if no reservation is pending, so a restart keeps the actor
         epoch."""
-        if not self._marked or self._keeps_marker or self.reservations:
+        if not self._has_marker or self._keeps_marker or self.reservations:
             return succeed(None)
-        self._marked = False
+        self._has_marker = False
         return self.records.submit(
-            lambda txn, _: txn.delete("meta", actor_epochs.RESERVING), frees_space=True
+            lambda txn, _: txn.delete("meta", actor_epochs.RESERVATION_MARKER), frees_space=True
         )
 
     def _record_issued(self, view: View, counter: int) -> None:
         """Record `counter` in the high-water mark of issued dots."""
-        self._last = max(self._last, counter)
+        self._max_reserved = max(self._max_reserved, counter)
         if counter > actor_epochs.issued_bound(view):
             commit = self.records.submit(
                 lambda txn, _: actor_epochs.raise_issued_bound(txn, counter), frees_space=True
@@ -188,31 +188,31 @@ class DotReserver:
                 )
             )
 
-    def _mark(self, _: object) -> None:
-        self._marked = True
+    def _marker_stored(self, _: object) -> None:
+        self._has_marker = True
 
-    def renew(self) -> Deferred[Any]:
+    def renew_epoch(self) -> Deferred[Any]:
         """Start a new actor epoch and forget unused dots. The Deferred also fires if this fails."""
         waiter: Deferred[Any] = Deferred()
-        self._waiting.append(waiter)
-        if len(self._waiting) == 1:
-            Deferred.fromCoroutine(self._renew())
+        self._renew_waiters.append(waiter)
+        if len(self._renew_waiters) == 1:
+            Deferred.fromCoroutine(self._renew_epoch())
         return waiter
 
-    async def _renew(self) -> None:
+    async def _renew_epoch(self) -> None:
         records = self.records
         try:
             await records.submit(
-                lambda txn, _: actor_epochs.next_actor_epoch(txn), frees_space=True
+                lambda txn, _: actor_epochs.advance_actor_epoch(txn), frees_space=True
             )
             actor_epoch = actor_epochs.actor_epoch_of(records.engine.view(), self.actor())
-            self.reservations.forget(but=actor_epoch)
+            self.reservations.drop_past_epochs(current_epoch=actor_epoch)
         except DynamoError as error:
             log.error(
                 "Could not start a new vector clock actor epoch; will retry when needed: {why}",
                 why=error,
             )
         finally:
-            waiters, self._waiting = self._waiting, []
+            waiters, self._renew_waiters = self._renew_waiters, []
             for waiter in waiters:
                 waiter.callback(None)

@@ -16,7 +16,7 @@ from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.row_codec import Codec
 
-DAMAGE = b"damage"
+DAMAGE_KEY = b"damage"
 """The `meta` key for the list of unrepaired corruption. Earlier releases ignore it."""
 
 STORED_MAX = 256
@@ -41,14 +41,14 @@ class KnownDamage(msgspec.Struct, frozen=True, array_like=True):
 
     @classmethod
     def read(cls, view: View) -> KnownDamage:
-        data = read_optional_fact(view, DAMAGE)
+        data = read_optional_fact(view, DAMAGE_KEY)
         return _CODEC.decode(data) if data else cls()
 
     def write(self, txn: Transaction) -> None:
         if self.records or self.chunks:
-            write_fact(txn, DAMAGE, _CODEC.encode(self))
+            write_fact(txn, DAMAGE_KEY, _CODEC.encode(self))
         else:
-            txn.delete("meta", DAMAGE)
+            txn.delete("meta", DAMAGE_KEY)
 
 
 _CODEC = Codec(KnownDamage)

@@ -22,8 +22,8 @@ from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.row_codec import LAYOUT, PROMISE, ROW_FORMAT
 from dynamo.kernel.storage.state.node_state import REFILL, NodeState
 from dynamo.kernel.storage.state.store_format import (
-    BARRIER,
     EVICTION_BARRIER,
+    MULTI_MEMBER_BARRIER,
     PLACEMENT_BARRIER,
     SIZED_MEMBERS,
     raise_format,
@@ -31,8 +31,8 @@ from dynamo.kernel.storage.state.store_format import (
 
 LAYOUT_ROW = b"layout"
 PROMISE_ROW = b"promise"
-FORGOT_ROW = b"forgot"
-"""The `meta` key for `LayoutStore.forgot_until`."""
+LOST_VOTES_ROW = b"forgot"
+"""The `meta` key for `LayoutStore.votes_lost_until`."""
 
 OUT_ROW = b"out"
 """A `meta` key that exists once this node has left the ring."""
@@ -49,11 +49,11 @@ class LayoutStore:
     layout: Layout = NONE
     """The latest decided layout that this node has stored."""
 
-    out: bool = False
+    has_left: bool = False
     """True if this node was decommissioned or removed. Its data directory must not be reused,
     because that could resurrect deleted data."""
 
-    forgot_until: int = 0
+    votes_lost_until: int = 0
     """The node may have lost its votes up to this layout version. For those versions, its vote
     counts only if all members vote."""
 
@@ -63,28 +63,33 @@ class LayoutStore:
     def load(self) -> None:
         """Load the layout from the data directory. Raises `Corrupt`."""
         view = self.engine.view()
-        self.last_vote = _vote(view)
-        self.layout = _layout(view)
-        self.out = view.get("meta", OUT_ROW) is not None
-        self.forgot_until = _forgot(view)
+        self.last_vote = _read_vote(view)
+        self.layout = _read_layout(view)
+        self.has_left = view.get("meta", OUT_ROW) is not None
+        self.votes_lost_until = _read_lost_votes(view)
 
     def adopt(
-        self, layout: Layout, *, refill: bool = False, out: bool = False, forgot: bool = False
+        self,
+        layout: Layout,
+        *,
+        needs_refill: bool = False,
+        has_left: bool = False,
+        has_lost_votes: bool = False,
     ) -> Deferred[bool]:
         """Persist a decided layout. The result is False unless it is newer than the stored one.
 
-        `refill`: the node now owns keys whose data it may lack. `out`: it is no longer a member.
+        `needs_refill`: the node now owns keys whose data it may lack. `out`: it is no longer a member.
         `forgot`: it is an existing member that lost its votes with its disk.
         """
 
         @frees_space
         def job(txn: Transaction) -> bool:
-            if layout.order <= (old_layout := _layout(txn)).order:
+            if layout.order <= (old_layout := _read_layout(txn)).order:
                 return False
             if layout.has_secondary_members:
-                txn.put("meta", BARRIER, ROW_FORMAT)
+                txn.put("meta", MULTI_MEMBER_BARRIER, ROW_FORMAT)
             elif old_layout.has_secondary_members:
-                txn.delete("meta", BARRIER)
+                txn.delete("meta", MULTI_MEMBER_BARRIER)
             if layout.evicted:
                 txn.put("meta", EVICTION_BARRIER, ROW_FORMAT)
             elif old_layout.evicted:
@@ -94,44 +99,44 @@ class LayoutStore:
             if layout.has_disks:
                 raise_format(txn, SIZED_MEMBERS)
             write_fact(txn, LAYOUT_ROW, LAYOUT.encode(layout))
-            if refill:
+            if needs_refill:
                 write_fact(txn, REFILL, ROW_FORMAT)
-            if out:
+            if has_left:
                 write_fact(txn, OUT_ROW, ROW_FORMAT)
-            if forgot:
+            if has_lost_votes:
                 record_lost_votes(txn, layout.version + 1)
             return True
 
         def apply(is_newer: bool) -> bool:
             if is_newer:
                 self.layout = layout
-                if refill:
+                if needs_refill:
                     self.node_state.begin_refill()
-                self.out = self.out or out
-                if forgot:
-                    self.forgot_until = max(self.forgot_until, layout.version + 1)
+                self.has_left = self.has_left or has_left
+                if has_lost_votes:
+                    self.votes_lost_until = max(self.votes_lost_until, layout.version + 1)
             return is_newer
 
         def on_committed(outcome: Any) -> Any:
-            self.node_state.refills_coming -= refill
+            self.node_state.pending_refills -= needs_refill
             return outcome
 
-        self.node_state.refills_coming += refill
+        self.node_state.pending_refills += needs_refill
         # The caller gets its own Deferred, because cancelling must not run `on_committed` early.
         deferred: Deferred[bool] = Deferred()
         self.committer.submit(job, apply).addBoth(on_committed).chainDeferred(deferred)
         return deferred
 
-    def forget(self) -> Deferred[None]:
+    def mark_vote_lost(self) -> Deferred[None]:
         """Record that this node may have lost its vote on the next layout."""
 
         @frees_space
         def job(txn: Transaction) -> int:
-            record_lost_votes(txn, _layout(txn).version + 1)
-            return _forgot(txn)
+            record_lost_votes(txn, _read_layout(txn).version + 1)
+            return _read_lost_votes(txn)
 
         def apply(version: int) -> None:
-            self.forgot_until = version
+            self.votes_lost_until = version
 
         return self.committer.submit(job, apply)
 
@@ -146,29 +151,29 @@ class LayoutStore:
 
         @frees_space
         def job(txn: Transaction) -> tuple[AcceptorState, bool, bool]:
-            old_state = _vote(txn).about(version)
-            new_state = transition(old_state) if version == _layout(txn).version + 1 else None
+            old_state = _read_vote(txn).for_version(version)
+            new_state = transition(old_state) if version == _read_layout(txn).version + 1 else None
             if new_state is not None:
                 write_fact(txn, PROMISE_ROW, PROMISE.encode(new_state))
-            return new_state or old_state, new_state is not None, version <= _forgot(txn)
+            return new_state or old_state, new_state is not None, version <= _read_lost_votes(txn)
 
         return self.committer.submit(job)
 
 
 def record_lost_votes(txn: Transaction, version: int) -> None:
     """Record in `txn` that this node may have lost its votes up to a layout version."""
-    write_fact(txn, FORGOT_ROW, max(version, _forgot(txn)).to_bytes(8))
+    write_fact(txn, LOST_VOTES_ROW, max(version, _read_lost_votes(txn)).to_bytes(8))
 
 
-def _forgot(view: View) -> int:
-    return int.from_bytes(read_fact(view, FORGOT_ROW) or b"")
+def _read_lost_votes(view: View) -> int:
+    return int.from_bytes(read_fact(view, LOST_VOTES_ROW) or b"")
 
 
-def _vote(view: View) -> AcceptorState:
+def _read_vote(view: View) -> AcceptorState:
     data = read_fact(view, PROMISE_ROW)
     return PROMISE.decode(data) if data is not None else AcceptorState()
 
 
-def _layout(view: View) -> Layout:
+def _read_layout(view: View) -> Layout:
     data = read_fact(view, LAYOUT_ROW)
     return LAYOUT.decode(data) if data is not None else NONE

@@ -22,22 +22,27 @@ from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.facts import read_fact, read_optional_fact, write_fact
 from dynamo.kernel.storage.records import actor_epochs
-from dynamo.kernel.storage.row_codec import ACTORS, ADDRESSES, REMEMBERED, ROW_FORMAT
-from dynamo.kernel.storage.state.store_format import USUAL, check_format, format_of, raise_format
+from dynamo.kernel.storage.row_codec import ACTORS, ADDRESSES, MEMBER_LIST, ROW_FORMAT
+from dynamo.kernel.storage.state.store_format import (
+    BASE_FORMAT,
+    check_format,
+    raise_format,
+    read_format,
+)
 from dynamo.log import make_logger
 
 ACTOR = b"actor"
 ACTORS_KEY = b"actors"
 IDENTITY = b"identity"
 INCARNATION = b"incarnation"
-REMEMBERED_KEY = b"remembered"
+MEMBERS_KEY = b"remembered"
 ADDRESSES_KEY = b"addresses"
 CLUSTER = b"cluster"
 
 BOOT = b"boot"
 """The `meta` key for the id of the last process that gossiped with this directory."""
 
-FILE = b"file"
+INODE_KEY = b"file"
 """The `meta` key for the database file's last known inode."""
 
 RELEASE = b"release"
@@ -72,7 +77,7 @@ class NodeState:
     actors: dict[str, str] = attrs.field(factory=dict)
     """The last known actor of each member, by the member's name."""
 
-    number: int = 0
+    directory_id: int = 0
     """A random id that distinguishes data directories with the same node name; 0 if unassigned."""
 
     incarnation: int = 0
@@ -82,7 +87,7 @@ class NodeState:
     """An id that survives restarts, and changes whenever committed rows may have been lost: in a
     new, rebuilt or rolled-back store. Peers check this member's fragments again when it changes."""
 
-    remembered: list[MemberRecord] = attrs.field(factory=list)
+    saved_members: list[MemberRecord] = attrs.field(factory=list)
     """The gossip member list, as last persisted."""
 
     addresses: list[str] = attrs.field(factory=list)
@@ -97,17 +102,17 @@ class NodeState:
     has_unnumbered_purges: bool = False
     """True if the directory was created before release 0.7.0, which numbers tombstone purges."""
 
-    is_older: bool = False
+    predates_access_keys: bool = False
     """True if the data directory was created by a release without access keys."""
 
-    refilling: bool = False
+    is_refilling: bool = False
     """True while this node recovers data from other nodes. It has lost its disk, or it owns keys
     whose data it never had."""
 
     refill_watchers: list[Callable[[], object]] = attrs.field(factory=list)
     """Callbacks for each start of data recovery, even if an earlier recovery is still running."""
 
-    refills_coming: int = 0
+    pending_refills: int = 0
     """The number of pending commits that will start data recovery."""
 
     _started_epochs: list[int] = attrs.field(factory=list, init=False)
@@ -115,7 +120,7 @@ class NodeState:
     @property
     def has_all_data(self) -> bool:
         """True if this node has an actor and all data that it should hold."""
-        return not self.refilling and self.actor != ""
+        return not self.is_refilling and self.actor != ""
 
     def load(self) -> None:
         """Load the state from the data directory.
@@ -124,39 +129,41 @@ class NodeState:
         identity is damaged.
         """
         view = self.engine.view()
-        format_version = format_of(view)
+        format_version = read_format(view)
         facts = [(row, data) for row in (ACTOR, IDENTITY) if (data := view.get("meta", row))]
         check_format(format_version, facts)
-        if 0 < format_version < USUAL:
-            sole_outcome(self.engine.commit([frees_space(lambda txn: raise_format(txn, USUAL))]))
+        if 0 < format_version < BASE_FORMAT:
+            sole_outcome(
+                self.engine.commit([frees_space(lambda txn: raise_format(txn, BASE_FORMAT))])
+            )
         try:
-            self._read(self.engine.view())
+            self._read_facts(self.engine.view())
         except Corrupt as error:
             raise Corrupt(
                 f"The identity of this node in the data directory is corrupt: {error}"
             ) from error
 
-    def _read(self, view: View) -> None:
+    def _read_facts(self, view: View) -> None:
         self.actor = (read_fact(view, ACTOR) or b"").decode()
         self.cluster = (read_fact(view, CLUSTER) or b"").decode()
         encoded_actors = read_fact(view, ACTORS_KEY)
         if encoded_actors is not None:
             self.actors = ACTORS.decode(encoded_actors)
-        self.number = int.from_bytes(read_fact(view, IDENTITY) or b"")
+        self.directory_id = int.from_bytes(read_fact(view, IDENTITY) or b"")
         self.incarnation = int.from_bytes(read_fact(view, INCARNATION) or b"")
         epoch = read_optional_fact(view, STORE_EPOCH)
         if epoch[:8] == self.incarnation.to_bytes(8) and view.get("meta", REFILL) is None:
             self.store_epoch = epoch[8:].decode()
-        self.is_older = self.actor != "" and view.get("meta", RELEASE) is None
+        self.predates_access_keys = self.actor != "" and view.get("meta", RELEASE) is None
         release = read_optional_fact(view, RELEASE)
         self.has_unnumbered_purges = self.actor != "" and release[:4] in UNNUMBERED_RELEASES
         self.previous_boot = read_optional_fact(view, BOOT).decode()
-        self.refilling = view.get("meta", REFILL) is not None
+        self.is_refilling = view.get("meta", REFILL) is not None
         # If this is corrupt, the node must not start.
         read_fact(view, actor_epochs.ACTOR_EPOCH)
         try:
-            if encoded_members := read_fact(view, REMEMBERED_KEY):
-                self.remembered = REMEMBERED.decode(encoded_members)
+            if encoded_members := read_fact(view, MEMBERS_KEY):
+                self.saved_members = MEMBER_LIST.decode(encoded_members)
             if encoded_addresses := read_fact(view, ADDRESSES_KEY):
                 self.addresses = ADDRESSES.decode(encoded_addresses)
         except Corrupt as error:
@@ -172,26 +179,28 @@ class NodeState:
 
         @frees_space
         def job(txn: Transaction) -> None:
-            index.renew(txn, int.from_bytes(read_optional_fact(txn, INCARNATION)), incarnation)
+            index.renew_header(
+                txn, int.from_bytes(read_optional_fact(txn, INCARNATION)), incarnation
+            )
             self._write_fact(txn, IDENTITY, directory_id.to_bytes(4))
             self._write_fact(txn, INCARNATION, incarnation.to_bytes(8))
             self._write_fact(txn, BOOT, self.boot.encode())
             self._write_store_epoch(txn)
 
         def apply(_: None) -> None:
-            self.number = directory_id
+            self.directory_id = directory_id
             self.incarnation = incarnation
 
         return self.committer.submit(job, apply)
 
-    def save_remembered(
+    def save_members(
         self, members: Iterable[MemberRecord], addresses: Iterable[str] = ()
     ) -> Deferred[None]:
         """Persist the gossip member list and the members' former addresses for the next start."""
 
         @frees_space
         def job(txn: Transaction) -> None:
-            self._write_fact(txn, REMEMBERED_KEY, REMEMBERED.encode(list(members)))
+            self._write_fact(txn, MEMBERS_KEY, MEMBER_LIST.encode(list(members)))
             self._write_fact(txn, ADDRESSES_KEY, ADDRESSES.encode(list(addresses)))
 
         return self.committer.submit(job)
@@ -218,7 +227,7 @@ class NodeState:
         def apply(_: None) -> None:
             self.actor = actor
             self.cluster = cluster
-            self.refilling = refill
+            self.is_refilling = refill
 
         return self.committer.submit(job, apply)
 
@@ -239,7 +248,7 @@ class NodeState:
             self.begin_refill()
         return self.committer.submit(job)
 
-    def distinguish_writes(self, actor_epoch: int) -> Deferred[None]:
+    def start_precautionary_epoch(self, actor_epoch: int) -> Deferred[None]:
         """Start a previously unused actor epoch, although no loss of rows is known."""
         self._started_epochs.append(actor_epoch)
         job = frees_space(lambda txn: actor_epochs.start_actor_epoch(txn, actor_epoch))
@@ -264,18 +273,18 @@ class NodeState:
 
     def begin_refill(self) -> None:
         """Enter data recovery and notify watchers. The caller persists the flag."""
-        self.refilling = True
+        self.is_refilling = True
         for watcher in self.refill_watchers:
             watcher()
 
     def end_refill(self) -> Deferred[None]:
         """Record that data recovery is complete, unless another recovery is about to start."""
 
-        if self.refills_coming:
+        if self.pending_refills:
             return succeed(None)
 
         def apply(_: None) -> None:
-            self.refilling = False
+            self.is_refilling = False
 
         return self.committer.submit(frees_space(lambda txn: txn.delete("meta", REFILL)), apply)
 
@@ -287,5 +296,5 @@ class NodeState:
         return self.committer.submit(frees_space(lambda txn: self._write_fact(txn, key, value)))
 
     def _write_fact(self, txn: Transaction, key: bytes, value: bytes) -> None:
-        raise_format(txn, USUAL)
+        raise_format(txn, BASE_FORMAT)
         write_fact(txn, key, value)

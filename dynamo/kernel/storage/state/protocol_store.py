@@ -13,7 +13,7 @@ from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.row_codec import Codec
-from dynamo.kernel.storage.state.node_state import FILE, RELEASE
+from dynamo.kernel.storage.state.node_state import INODE_KEY, RELEASE
 from dynamo.kernel.storage.state.store_format import raise_format
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, RESERVED_DOTS
 
@@ -45,7 +45,7 @@ class KnownVersions(msgspec.Struct, frozen=True, array_like=True):
     """The protocol versions older than release 0.2.0 that this cluster has ever run."""
 
 
-KNOWN: Codec[KnownVersions] = Codec(KnownVersions)
+KNOWN_VERSIONS: Codec[KnownVersions] = Codec(KnownVersions)
 
 
 @attrs.define
@@ -63,13 +63,13 @@ class ProtocolStore:
         read = partial(read_optional_fact, self.engine.view())
         known_versions = KnownVersions()
         if data := read(MEMBERS_ROW):
-            known_versions = KNOWN.decode(data)
-        elif read(RELEASE) in (b"", b"0.1.0") and read(FILE):
-            # Release 0.1.0 has used this store. The first release never wrote the `FILE` row.
+            known_versions = KNOWN_VERSIONS.decode(data)
+        elif read(RELEASE) in (b"", b"0.1.0") and read(INODE_KEY):
+            # Release 0.1.0 has used this store. The first release never wrote the `INODE_KEY` row.
             known_versions = KnownVersions(met=(RESERVED_DOTS,))
         return int.from_bytes(read(OLDEST_ROW)), known_versions
 
-    def save_oldest(self, version: int) -> Deferred[None]:
+    def save_min_version(self, version: int) -> Deferred[None]:
         """Persist the minimum protocol version, unless a higher one is already stored."""
 
         @frees_space
@@ -82,5 +82,5 @@ class ProtocolStore:
         return self.committer.submit(job)
 
     def save_members(self, known_versions: KnownVersions) -> Deferred[None]:
-        data = KNOWN.encode(known_versions)
+        data = KNOWN_VERSIONS.encode(known_versions)
         return self.committer.submit(frees_space(lambda txn: write_fact(txn, MEMBERS_ROW, data)))

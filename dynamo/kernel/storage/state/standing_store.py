@@ -26,7 +26,7 @@ class StandingStore:
     """
 
     def __init__(self, layout_store: LayoutStore) -> None:
-        self._layouts = layout_store
+        self._layout_store = layout_store
         view = layout_store.engine.view()
         data = read_optional_fact(view, STANDING_ROW)
         self._standing = STANDING.decode(data) if data else Standing()
@@ -36,7 +36,7 @@ class StandingStore:
     @property
     def current(self) -> Standing:
         standing = self._standing
-        lineage = self._layouts.layout.lineage
+        lineage = self._layout_store.layout.lineage
         if standing.lineage != lineage:
             # The purges of another cluster say nothing about the members of this one.
             standing = Standing(lineage, standing.prepared, 0, standing.is_outdated)
@@ -73,4 +73,6 @@ class StandingStore:
         return self._write(STANDING_ROW, STANDING.encode(self._standing))
 
     def _write(self, row: bytes, value: bytes) -> Deferred[None]:
-        return self._layouts.committer.submit(frees_space(lambda txn: write_fact(txn, row, value)))
+        return self._layout_store.committer.submit(
+            frees_space(lambda txn: write_fact(txn, row, value))
+        )

@@ -26,7 +26,7 @@ FORMATS = {
 }
 """The formats that this release can read, and what each added."""
 
-USUAL = 3
+BASE_FORMAT = 3
 """The minimum format of any store that this release has opened."""
 
 SIZED_MEMBERS = 6
@@ -41,7 +41,7 @@ COMPRESSED_CHUNKS = 8
 PREFIX = b"format"
 """Prefix of the format key. A space and the number follow, except in format 1."""
 
-BARRIER = b"format 05"
+MULTI_MEMBER_BARRIER = b"format 05"
 """A removable downgrade barrier: earlier releases read it as format 5, and this one ignores it.
 Present while any host in the layout has several members."""
 
@@ -49,7 +49,7 @@ RETENTION_BARRIER = b"format 09"
 """A downgrade barrier for releases before 0.5.0, which would purge retained and undeleted
 buckets."""
 
-RETAINING = b"retaining:"
+RETAINING_PREFIX = b"retaining:"
 """Prefix of the `meta` keys that list the buckets requiring `RETENTION_BARRIER`."""
 
 PLACEMENT_BARRIER = b"format 009"
@@ -62,25 +62,31 @@ EVICTION_BARRIER = b"format 00009"
 """A downgrade barrier for releases before 0.7.0, with which an evicted member could bring deleted
 files back."""
 
-_BARRIERS = (BARRIER, RETENTION_BARRIER, PLACEMENT_BARRIER, SET_ASIDE_BARRIER, EVICTION_BARRIER)
-_REMEMBERED = "store format"
+_BARRIERS = (
+    MULTI_MEMBER_BARRIER,
+    RETENTION_BARRIER,
+    PLACEMENT_BARRIER,
+    SET_ASIDE_BARRIER,
+    EVICTION_BARRIER,
+)
+_CACHE_KEY = "store format"
 
 
-def row_of(version: int) -> bytes:
+def format_row_key(version: int) -> bytes:
     """Return the `meta` key for a format version."""
     return PREFIX if version == 1 else b"%b %d" % (PREFIX, version)
 
 
-def format_in(rows: Iterable[bytes]) -> int:
+def highest_format(rows: Iterable[bytes]) -> int:
     """Return the highest format version among these `meta` keys, or 0 if none."""
     format_rows = [row for row in rows if row.startswith(PREFIX) and row not in _BARRIERS]
     suffixes = [row.removeprefix(PREFIX).strip() or b"1" for row in format_rows]
     return max((int(suffix) for suffix in suffixes if suffix.isdigit()), default=0)
 
 
-def format_of(view: View) -> int:
+def read_format(view: View) -> int:
     """Return a store's format version, or 0 if it has none."""
-    return format_in(_rows(view))
+    return highest_format(_list_format_rows(view))
 
 
 def raise_format(txn: Transaction, version: int) -> None:
@@ -88,23 +94,23 @@ def raise_format(txn: Transaction, version: int) -> None:
     repeat."""
     if version not in FORMATS:
         raise ValueError(f"format {version} has no line in FORMATS")
-    if txn.remembered.get(_REMEMBERED, 0) >= version:
+    if txn.meta_cache.get(_CACHE_KEY, 0) >= version:
         return
-    if format_of(txn) < version:
-        for row in _rows(txn):
+    if read_format(txn) < version:
+        for row in _list_format_rows(txn):
             txn.delete("meta", row)
-        txn.put("meta", row_of(version), ROW_FORMAT)
-    txn.remembered[_REMEMBERED] = version
+        txn.put("meta", format_row_key(version), ROW_FORMAT)
+    txn.meta_cache[_CACHE_KEY] = version
 
 
 def mark_retaining(txn: Transaction, name: bytes, is_retaining: bool) -> None:
     """Record whether a bucket requires `RETENTION_BARRIER`, which is set while any bucket does."""
     if is_retaining:
-        txn.put("meta", RETAINING + name, ROW_FORMAT)
+        txn.put("meta", RETAINING_PREFIX + name, ROW_FORMAT)
         txn.put("meta", RETENTION_BARRIER, ROW_FORMAT)
         return
-    txn.delete("meta", RETAINING + name)
-    if not any(txn.scan("meta", RETAINING, after_prefix(RETAINING))):
+    txn.delete("meta", RETAINING_PREFIX + name)
+    if not any(txn.scan("meta", RETAINING_PREFIX, after_prefix(RETAINING_PREFIX))):
         txn.delete("meta", RETENTION_BARRIER)
 
 
@@ -135,7 +141,7 @@ def check_format(version: int, facts: Iterable[tuple[bytes, bytes]]) -> None:
     )
 
 
-def _rows(view: View) -> list[bytes]:
+def _list_format_rows(view: View) -> list[bytes]:
     return [
         row for row, _ in view.scan("meta", PREFIX, after_prefix(PREFIX)) if row not in _BARRIERS
     ]

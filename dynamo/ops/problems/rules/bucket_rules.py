@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from shlex import quote
 
-from dynamo.kernel.redundancy.rules.availability import Prospect, QuorumRelief
+from dynamo.kernel.redundancy.rules.availability import QuorumRelief, RequestOutlook
 from dynamo.ops.problems.rules.snapshot import Remedy, Snapshot
 from dynamo.text.phrases import format_count, format_names
 
@@ -20,16 +20,16 @@ def describe_failures(snapshot: Snapshot) -> str:
     """Return sentences that say which buckets cannot be read, written or listed, or ""."""
     total = snapshot.partitions.whole + snapshot.partitions.short + snapshot.partitions.unreadable
     by_effect: dict[str, list[str]] = {}
-    groups = sorted(snapshot.availability.groups, key=lambda group: -len(group.prospect.unreadable))
+    groups = sorted(snapshot.availability.groups, key=lambda group: -len(group.outlook.unreadable))
     for group in groups:
-        if group.names and group.prospect.spare < 0:
-            by_effect.setdefault(_describe_effect(group.prospect, total), []).extend(group.names)
+        if group.names and group.outlook.spare < 0:
+            by_effect.setdefault(_describe_effect(group.outlook, total), []).extend(group.names)
     effects = list(by_effect.items())
     sentences = [
-        f"In {_name_buckets(names)}, {effect}." for effect, names in effects[:SENTENCES_MAX]
+        f"In {_format_buckets(names)}, {effect}." for effect, names in effects[:SENTENCES_MAX]
     ]
     if other_buckets := [name for _, names in effects[SENTENCES_MAX:] for name in names]:
-        sentences.append(f"Requests also fail in {_name_buckets(other_buckets)}.")
+        sentences.append(f"Requests also fail in {_format_buckets(other_buckets)}.")
     return " ".join(sentences)
 
 
@@ -46,7 +46,7 @@ def describe_successes(snapshot: Snapshot, may_lose_files: bool) -> str:
         return ""
     if snapshot.serves_s3 and any(group.fails_if_strict for group in availability.groups):
         return "Some S3 requests fail, because they need a strict quorum. Others still succeed."
-    if any(group.prospect.may_miss_writes for group in availability.groups):
+    if any(group.outlook.may_miss_writes for group in availability.groups):
         return "Requests still succeed, but reads may miss recent writes."
     return "Requests still succeed." if may_lose_files else "All data is still available."
 
@@ -59,17 +59,17 @@ def list_reliefs(snapshot: Snapshot) -> Iterator[Remedy]:
             buckets_by_relief.setdefault(relief, []).extend(group.names)
     for relief, names in sorted(buckets_by_relief.items())[:SENTENCES_MAX]:
         operations = "reads and listings" if relief.option == "r" else "writes"
-        goal = f"To restore {operations} in {_name_buckets(names)} now"
+        goal = f"To restore {operations} in {_format_buckets(names)} now"
         if not snapshot.availability.can_change_buckets:
             advice = (
                 f"add ?{relief.option}={relief.replicas} to requests, which S3 clients cannot do"
             )
-            yield Remedy(f"{goal}, {advice}. {_describe_price(relief)}")
+            yield Remedy(f"{goal}, {advice}. {_describe_tradeoff(relief)}")
             continue
         command = f"dynamo bucket set {quote(min(names))} --{relief.option}"
         plural_suffix = " of each" if len(names) > 1 else ""
         yield Remedy(
-            f"{goal}, lower the quorum{plural_suffix}. {_describe_price(relief)}",
+            f"{goal}, lower the quorum{plural_suffix}. {_describe_tradeoff(relief)}",
             f"{command} {relief.replicas}",
         )
         yield Remedy(
@@ -83,7 +83,7 @@ def format_share(count: int, total: int) -> str:
     return f"{percent:.1g} %" if percent < 0.95 else f"{min(percent, 99):.0f} %"
 
 
-def _describe_effect(prospect: Prospect, partitions: int) -> str:
+def _describe_effect(prospect: RequestOutlook, partitions: int) -> str:
     """Return a clause such as "about 20 % of reads and writes fail, and listings fail"."""
     kinds_by_count: dict[int, list[str]] = {}
     for kind, failures in (
@@ -101,7 +101,7 @@ def _describe_effect(prospect: Prospect, partitions: int) -> str:
     return ", and ".join(clauses)
 
 
-def _describe_price(relief: QuorumRelief) -> str:
+def _describe_tradeoff(relief: QuorumRelief) -> str:
     stale_warning = "A read may then return an outdated or deleted file, or miss a new one."
     if relief.option == "r":
         return stale_warning if relief.is_stale else "Reads still see every acknowledged write."
@@ -109,5 +109,5 @@ def _describe_price(relief: QuorumRelief) -> str:
     return f"{loss_warning} {stale_warning}" if relief.is_stale else loss_warning
 
 
-def _name_buckets(names: Sequence[str]) -> str:
+def _format_buckets(names: Sequence[str]) -> str:
     return f"bucket{'s' * (len(names) > 1)} {format_names(map(repr, names))}"

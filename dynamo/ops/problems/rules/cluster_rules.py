@@ -10,7 +10,7 @@ from shlex import join, quote
 
 from msgspec.structs import replace
 
-from dynamo.kernel.hosts import by_host
+from dynamo.kernel.hosts import members_by_host
 from dynamo.kernel.quorum.counting import majority
 from dynamo.ops.problems.rules.bucket_rules import (
     OUTAGE_CODES,
@@ -20,20 +20,29 @@ from dynamo.ops.problems.rules.bucket_rules import (
     list_reliefs,
 )
 from dynamo.ops.problems.rules.disk_rules import disk_problems
-from dynamo.ops.problems.rules.host_rules import check_log_remedy, process_problems, with_hosts
+from dynamo.ops.problems.rules.host_rules import (
+    check_log_remedy,
+    merge_host_processes,
+    process_problems,
+)
 from dynamo.ops.problems.rules.member_rules import member_problems, tcp_problems
-from dynamo.ops.problems.rules.snapshot import Neighbour, Partitions, Problem, Remedy, Snapshot
-from dynamo.ops.problems.rules.speed_rules import AWAY_S, CODES, explain_by_speed, speed_up
+from dynamo.ops.problems.rules.snapshot import Partitions, PeerSnapshot, Problem, Remedy, Snapshot
+from dynamo.ops.problems.rules.speed_rules import (
+    DOWN_GRACE_S,
+    SLOWNESS_CODES,
+    explain_by_speed,
+    slowness_remedy,
+)
 from dynamo.ops.problems.rules.task_rules import task_problems
 from dynamo.text.phrases import format_count, format_names, format_time
 
 LONG_OUTAGE_S = 3600.0
 """A member that is down for longer than this is unlikely to return on its own."""
 
-CLOCK_S = 1.0
+CLOCK_SKEW_MAX_S = 1.0
 """The tolerated clock skew."""
 
-CERTIFICATE_S = 14 * 86400.0
+EXPIRY_WARNING_S = 14 * 86400.0
 """How long before a certificate's expiry the warning starts."""
 
 _RANKS = {"bad": 0, "warn": 1, "note": 2}
@@ -59,7 +68,7 @@ def find_problems(snapshot: Snapshot, feature_problems: Iterable[Problem] = ()) 
         return list(serving_problems(snapshot))
     slowness, snapshot = explain_by_speed(snapshot)
     host_problems = list(process_problems(snapshot))
-    snapshot = with_hosts(snapshot)
+    snapshot = merge_host_processes(snapshot)
     # List a closed port before its consequences.
     problems = [
         *disk_problems(snapshot),
@@ -69,8 +78,8 @@ def find_problems(snapshot: Snapshot, feature_problems: Iterable[Problem] = ()) 
     ]
     if snapshot.joined and not snapshot.directory_fault:
         problems += _outage_problems(snapshot)
-    for peer in snapshot.neighbours:
-        problems += _neighbour_problems(snapshot, peer)
+    for peer in snapshot.peers:
+        problems += _peer_problems(snapshot, peer)
     problems += [*host_problems, *member_problems(snapshot), *_clock_problems(snapshot)]
     problems += [
         *task_problems(snapshot),
@@ -84,10 +93,10 @@ def find_problems(snapshot: Snapshot, feature_problems: Iterable[Problem] = ()) 
     problems += (
         p for p in feature_problems if not (is_reported and p.code == "partitions_unreadable")
     )
-    return sorted((_with_node(problem, snapshot) for problem in problems), key=urgency)
+    return sorted((_add_node_option(problem, snapshot) for problem in problems), key=urgency_key)
 
 
-def _with_node(problem: Problem, snapshot: Snapshot) -> Problem:
+def _add_node_option(problem: Problem, snapshot: Snapshot) -> Problem:
     """Add this node's address to each `dynamo` command of a problem that lacks one."""
     remedies = (
         Remedy(remedy.text, f"{remedy.command} --node {snapshot.node}")
@@ -100,20 +109,25 @@ def _with_node(problem: Problem, snapshot: Snapshot) -> Problem:
     return replace(problem, do=tuple(remedies))
 
 
-def urgency(problem: Problem) -> tuple[int, bool, bool, bool]:
+def urgency_key(problem: Problem) -> tuple[int, bool, bool, bool]:
     """Return a sort key: by severity, then failing requests, then slow nodes before symptoms."""
     code = problem.code
-    return _RANKS[problem.severity], code not in OUTAGE_CODES, code not in CODES, not problem.stops
+    return (
+        _RANKS[problem.severity],
+        code not in OUTAGE_CODES,
+        code not in SLOWNESS_CODES,
+        not problem.stops,
+    )
 
 
 def serving_problems(snapshot: Snapshot) -> Iterator[Problem]:
     """Yield the problems that keep this node or its cluster from serving all files."""
     if snapshot.directory_fault:
         yield directory_problem(
-            snapshot.directory_fault, snapshot.name, snapshot.why_not_joined, stops=True
+            snapshot.directory_fault, snapshot.name, snapshot.not_joined_reason, stops=True
         )
     elif not snapshot.joined:
-        yield _not_joined(snapshot)
+        yield _not_joined_problem(snapshot)
     elif snapshot.role != "active":
         activity = (
             "is fetching its partitions"
@@ -131,7 +145,7 @@ def serving_problems(snapshot: Snapshot) -> Iterator[Problem]:
             snapshot.role, "note", snapshot.name, message, "No file is affected.", stops=True
         )
     elif snapshot.alive < snapshot.needed:
-        yield _quorum_lost(snapshot)
+        yield _quorum_lost_problem(snapshot)
 
 
 def directory_problem(fault: str, name: str, explanation: str, *, stops: bool) -> Problem:
@@ -141,16 +155,16 @@ def directory_problem(fault: str, name: str, explanation: str, *, stops: bool) -
     return Problem(code, "warn", name, explanation, impact, stops=stops)
 
 
-def _not_joined(snapshot: Snapshot) -> Problem:
+def _not_joined_problem(snapshot: Snapshot) -> Problem:
     remedies = (_FIX_CONFIGURATION if snapshot.mismatch else _CHECK_SEEDS,)
     if not snapshot.mismatch and (
-        snapshot.unreached_by or any(peer.tcp_blocked for peer in snapshot.neighbours)
+        snapshot.unreached_by or any(peer.tcp_blocked for peer in snapshot.peers)
     ):
         remedies = (
             Remedy("Configure the firewalls to allow TCP between the cluster ports of all nodes."),
         )
     elif not snapshot.mismatch and snapshot.slow:
-        remedies = (speed_up(snapshot),)
+        remedies = (slowness_remedy(snapshot),)
     code, severity = (
         ("configuration_differs", "bad") if snapshot.mismatch else ("not_joined", "warn")
     )
@@ -158,17 +172,17 @@ def _not_joined(snapshot: Snapshot) -> Problem:
         code,
         severity,  # type: ignore[arg-type]
         snapshot.name,
-        snapshot.why_not_joined,
+        snapshot.not_joined_reason,
         f"{snapshot.name} is not serving clients yet. The other nodes are not affected.",
         () if snapshot.disk.full or snapshot.disk.faults else remedies,
         stops=True,
     )
 
 
-def _quorum_lost(snapshot: Snapshot) -> Problem:
+def _quorum_lost_problem(snapshot: Snapshot) -> Problem:
     down_names = format_names(snapshot.silent)
     summary = f"{format_count(snapshot.alive, 'node is', 'nodes are')} up. Down: {down_names}."
-    if any(peer.tcp_blocked for peer in snapshot.neighbours):
+    if any(peer.tcp_blocked for peer in snapshot.peers):
         summary = (
             f"{snapshot.alive} can be reached from {snapshot.name}. "
             f"TCP connections fail to {down_names}."
@@ -176,14 +190,14 @@ def _quorum_lost(snapshot: Snapshot) -> Problem:
     # `/readyz` shows the message to all clients, so it names no bucket.
     message = f"A read or write needs {snapshot.needed} nodes, and only {summary}"
     impact = describe_failures(snapshot) or "Requests with the default quorum fail."
-    remedies = (*_bring_back(snapshot), *list_reliefs(snapshot))
+    remedies = (*_outage_remedies(snapshot), *list_reliefs(snapshot))
     return Problem("quorum_lost", "bad", snapshot.name, message, impact, remedies, stops=True)
 
 
 def _outage_problems(snapshot: Snapshot) -> Iterator[Problem]:
     """Yield the effects that unreachable members have on requests and replicas."""
     partitions = snapshot.partitions
-    remedies = _bring_back(snapshot)
+    remedies = _outage_remedies(snapshot)
     if snapshot.role == "active" and snapshot.alive < snapshot.needed:
         return  # `quorum_lost` describes them.
     if message := describe_failures(snapshot):
@@ -206,18 +220,16 @@ def _outage_problems(snapshot: Snapshot) -> Iterator[Problem]:
             "copies_missing",
             "warn",
             snapshot.name,
-            f"{_share(partitions.short, partitions)} have fewer than {snapshot.copies} reachable "
-            "replicas.",
+            f"{_describe_share(partitions.short, partitions)} have fewer than "
+            f"{snapshot.copies} reachable replicas.",
             "They survive fewer failures than configured.",
             remedies,
         )
 
 
-def _bring_back(snapshot: Snapshot) -> tuple[Remedy, ...]:
+def _outage_remedies(snapshot: Snapshot) -> tuple[Remedy, ...]:
     """Return the remedies for the members that this node cannot reach."""
-    blocked_addresses = {
-        peer.name: peer.address for peer in snapshot.neighbours if peer.tcp_blocked
-    }
+    blocked_addresses = {peer.name: peer.address for peer in snapshot.peers if peer.tcp_blocked}
     down_hosts = [
         name
         for name in snapshot.silent
@@ -230,13 +242,15 @@ def _bring_back(snapshot: Snapshot) -> tuple[Remedy, ...]:
     firewall_remedy = Remedy(
         f"Configure the firewalls to allow TCP from {snapshot.name} to {ports}."
     )
-    degraded_hosts = by_host(
+    degraded_hosts = members_by_host(
         name for name in snapshot.silent_processes if name not in snapshot.disks
     )
-    disk_hosts = by_host(name for name in snapshot.silent_processes if name in snapshot.disks)
+    disk_hosts = members_by_host(
+        name for name in snapshot.silent_processes if name in snapshot.disks
+    )
     mount_remedy = Remedy(f"Mount or repair the missing disks of {format_names(disk_hosts)}.")
     candidates = (
-        (speed_up(snapshot), snapshot.slow),
+        (slowness_remedy(snapshot), snapshot.slow),
         (start_remedy, down_hosts),
         (firewall_remedy, blocked_addresses),
         (check_log_remedy(degraded_hosts), degraded_hosts),
@@ -245,7 +259,7 @@ def _bring_back(snapshot: Snapshot) -> tuple[Remedy, ...]:
     return tuple(remedy for remedy, nodes in candidates if nodes)
 
 
-def _share(count: int, partitions: Partitions) -> str:
+def _describe_share(count: int, partitions: Partitions) -> str:
     """Describe the fraction of files in `count` partitions, such as "About 5 % of all files"."""
     total = partitions.whole + partitions.short + partitions.unreadable
     if count == total:
@@ -253,15 +267,15 @@ def _share(count: int, partitions: Partitions) -> str:
     return f"About {format_share(count, total)} of all files ({count} of {total} partitions)"
 
 
-def _neighbour_problems(snapshot: Snapshot, peer: Neighbour) -> Iterator[Problem]:
+def _peer_problems(snapshot: Snapshot, peer: PeerSnapshot) -> Iterator[Problem]:
     if peer.mismatch:
         message = f"{peer.name} {peer.mismatch}."
         impact = "The two nodes are incompatible."
         yield Problem(
             "neighbour_differs", "warn", peer.name, message, impact, (_FIX_CONFIGURATION,)
         )
-    if peer.away_s >= AWAY_S or (peer.away_s and peer.name not in snapshot.slow):
-        yield _away(snapshot, peer)
+    if peer.downtime_s >= DOWN_GRACE_S or (peer.downtime_s and peer.name not in snapshot.slow):
+        yield _node_down_problem(snapshot, peer)
     if peer.refilling:
         yield Problem(
             "disk_refills",
@@ -274,16 +288,16 @@ def _neighbour_problems(snapshot: Snapshot, peer: Neighbour) -> Iterator[Problem
         )
 
 
-def _away(snapshot: Snapshot, peer: Neighbour) -> Problem:
+def _node_down_problem(snapshot: Snapshot, peer: PeerSnapshot) -> Problem:
     state = "was stopped" if peer.liveness == "left" else "is down"
-    long_outage_note = ", for over an hour" if peer.away_s >= LONG_OUTAGE_S else ""
+    long_outage_note = ", for over an hour" if peer.downtime_s >= LONG_OUTAGE_S else ""
     impact = "Other nodes store its writes as hints."
-    if peer.kept:
-        verb = "is" if peer.kept == 1 else "are"
-        hints = format_count(peer.kept, "hint")
-        impact = f"{hints} {verb} stored for it on {format_names(peer.keepers)}."
+    if peer.hint_count:
+        verb = "is" if peer.hint_count == 1 else "are"
+        hints = format_count(peer.hint_count, "hint")
+        impact = f"{hints} {verb} stored for it on {format_names(peer.hint_holders)}."
     start_advice = f"Start {peer.name} again."
-    if peer.takes_connections and peer.liveness == "dead":
+    if peer.accepts_connections and peer.liveness == "dead":
         start_advice = (
             f"{peer.name} still accepted connections after it became unresponsive. Check whether "
             "its machine is overloaded or its process is paused. If not, restart it."
@@ -294,16 +308,16 @@ def _away(snapshot: Snapshot, peer: Neighbour) -> Problem:
     message = f"{peer.name} {state}{long_outage_note}. {successes}".strip()
     ordered_remedies: tuple[Remedy, ...] = remedies[:: 1 if long_outage_note else -1]
     if peer.is_removed:
-        message, ordered_remedies = _removal(snapshot, peer.name)
+        message, ordered_remedies = _describe_removal(snapshot, peer.name)
     return Problem("node_away", "warn", peer.name, message, impact, ordered_remedies)
 
 
 def _may_lose_files(snapshot: Snapshot) -> bool:
     """Return True if some files may have no replica on the members that are up."""
-    down_count = sum(peer.away_s > 0 for peer in snapshot.neighbours)
+    down_count = sum(peer.downtime_s > 0 for peer in snapshot.peers)
     # Two members may be the only ones that have acknowledged a write.
     incomplete_count = snapshot.is_recovering + sum(
-        peer.away_s > 0 or peer.refilling > 0 for peer in snapshot.neighbours
+        peer.downtime_s > 0 or peer.refilling > 0 for peer in snapshot.peers
     )
     return (
         incomplete_count > 1
@@ -312,20 +326,20 @@ def _may_lose_files(snapshot: Snapshot) -> bool:
     )
 
 
-def _removal(snapshot: Snapshot, name: str) -> tuple[str, tuple[Remedy, ...]]:
+def _describe_removal(snapshot: Snapshot, name: str) -> tuple[str, tuple[Remedy, ...]]:
     """Return the status message and the remedies for a member that is being removed."""
     if not snapshot.change_needs:
         wait_remedy = Remedy(
             "Wait until its data is re-replicated.", f"dynamo wait --node {snapshot.node}"
         )
         # `dynamo wait` does not return while another member is down.
-        can_wait = all(peer.is_removed for peer in snapshot.neighbours if peer.away_s)
+        can_wait = all(peer.is_removed for peer in snapshot.peers if peer.downtime_s)
         return f"{name} is down, and is being removed.", (wait_remedy,) if can_wait else ()
     blocker_names = format_names(snapshot.change_needs)
     down_hosts = [
         peer.name
-        for peer in snapshot.neighbours
-        if peer.away_s and peer.name in snapshot.change_needs
+        for peer in snapshot.peers
+        if peer.downtime_s and peer.name in snapshot.change_needs
     ]
     if not down_hosts:
         return f"The removal of {name} is waiting for {blocker_names}.", tuple(
@@ -344,7 +358,7 @@ def _permanent_loss_remedy(snapshot: Snapshot, name: str) -> Remedy:
 
     All members that are down are removed together. Otherwise each could block the others' removal.
     """
-    down_peers = [peer for peer in snapshot.neighbours if peer.away_s]
+    down_peers = [peer for peer in snapshot.peers if peer.downtime_s]
     hosts = sorted({name, *(peer.name for peer in down_peers if not peer.is_removed)})
     risk = ""
     if _may_lose_files(snapshot):
@@ -373,7 +387,7 @@ def _count_replacements(snapshot: Snapshot, down_hosts: Collection[str]) -> int:
 
     A majority must vote, and each replica needs a host.
     """
-    remaining = snapshot.members - sum(peer.away_s > 0 for peer in snapshot.neighbours)
+    remaining = snapshot.members - sum(peer.downtime_s > 0 for peer in snapshot.peers)
     copies = max(snapshot.copies, snapshot.copies_most)
     if snapshot.next_hosts:
         remaining = len(set(snapshot.next_hosts).difference(down_hosts))
@@ -384,32 +398,32 @@ def _count_replacements(snapshot: Snapshot, down_hosts: Collection[str]) -> int:
 
 def _clock_problems(snapshot: Snapshot) -> Iterator[Problem]:
     """Yield clock skew problems. If a majority of peers is off the same way, blame this node."""
-    live_count = sum(not peer.away_s for peer in snapshot.neighbours)
+    live_count = sum(not peer.downtime_s for peer in snapshot.peers)
     for direction, sign in (("behind", 1), ("ahead of", -1)):
         skews = sorted(
             peer.clock_ahead_s * sign
-            for peer in snapshot.neighbours
-            if peer.clock_ahead_s * sign > CLOCK_S
+            for peer in snapshot.peers
+            if peer.clock_ahead_s * sign > CLOCK_SKEW_MAX_S
         )
         if len(skews) > 1 and len(skews) > live_count / 2:
             skew_s = skews[len(skews) // 2]
-            yield _clock(
+            yield _clock_skew_problem(
                 snapshot.name,
                 f"The clock of {snapshot.name} is {skew_s:.0f} s {direction} the others.",
             )
             return
-    for peer in snapshot.neighbours:
+    for peer in snapshot.peers:
         skew_s = peer.clock_ahead_s
-        if abs(skew_s) > CLOCK_S:
+        if abs(skew_s) > CLOCK_SKEW_MAX_S:
             direction = "ahead of" if skew_s > 0 else "behind"
             message = (
                 f"The clock of {peer.name} is {abs(skew_s):.0f} s {direction} the clock of "
                 f"{snapshot.name}."
             )
-            yield _clock(peer.name, message)
+            yield _clock_skew_problem(peer.name, message)
 
 
-def _clock(about: str, message: str) -> Problem:
+def _clock_skew_problem(about: str, message: str) -> Problem:
     impact = (
         'File timestamps are wrong. In buckets with "conflicts": "latest" an old write may win.'
     )
@@ -432,7 +446,7 @@ def _waiting_problems(snapshot: Snapshot) -> Iterator[Problem]:
             (
                 Remedy(
                     "Run a pass at full speed.",
-                    snapshot.ask("/v1/background/scrub/hurry", " -X POST"),
+                    snapshot.curl_command("/v1/background/scrub/hurry", " -X POST"),
                 ),
                 Remedy(
                     "If it recurs, raise or unset repair.scrub_interval and "
@@ -502,7 +516,7 @@ def _exposure_problems(snapshot: Snapshot) -> Iterator[Problem]:
 
 def _certificate_problems(snapshot: Snapshot) -> Iterator[Problem]:
     for use, remaining_s in snapshot.certificates_end_s.items():
-        if remaining_s >= CERTIFICATE_S:
+        if remaining_s >= EXPIRY_WARNING_S:
             continue
         days = int(remaining_s // 86400)
         expiry = f"expires in {format_count(days, 'day')}" if days else "expires within a day"

@@ -9,7 +9,7 @@ from dynamo.ops.problems.rules.snapshot import DiskState, Problem, Remedy, Sever
 from dynamo.text.phrases import format_count, format_size
 
 MONTH_S = 30 * DAY_S
-TRUSTED_S = 3 * DAY_S
+TRUSTED_HISTORY_S = 3 * DAY_S
 """The usage history required to warn a month, instead of a week, before a disk is full."""
 
 LOW_SHARE = 0.2
@@ -21,21 +21,21 @@ data."""
 
 
 def disk_problems(snapshot: Snapshot) -> Iterator[Problem]:
-    yield from _failures(snapshot)
+    yield from _failure_problems(snapshot)
     yield from _space_problems(snapshot)
-    yield from _damages(snapshot)
-    yield from _set_aside(snapshot)
+    yield from _damage_problems(snapshot)
+    yield from _quarantine_problems(snapshot)
 
 
-def _the_disk(disk: DiskState, node: str) -> str:
-    return f"The disk {disk.where} of {node}" if disk.is_listed else f"The disk of {node}"
+def _describe_disk(disk: DiskState, node: str) -> str:
+    return f"The disk {disk.path} of {node}" if disk.is_listed else f"The disk of {node}"
 
 
-def _failures(snapshot: Snapshot) -> Iterator[Problem]:
+def _failure_problems(snapshot: Snapshot) -> Iterator[Problem]:
     disk = snapshot.disk
     node = snapshot.name
     impact = f"{node} cannot store anything{' on it' * disk.is_listed}."
-    if snapshot.neighbours:
+    if snapshot.peers:
         impact += " Other nodes store its writes as hints."
     repair_remedy = Remedy(
         "Move the directory back if it was moved, or mount or repair the disk. Restart the node "
@@ -51,24 +51,24 @@ def _failures(snapshot: Snapshot) -> Iterator[Problem]:
     remedies = (log_remedy,) if disk.is_listed else (repair_remedy, move_remedy)
     severity: Severity = "warn" if disk.is_listed else "bad"
     for fault in disk.faults:
-        message = f"{_the_disk(disk, node)} is failing: {fault}"
+        message = f"{_describe_disk(disk, node)} is failing: {fault}"
         yield Problem("disk_fails", severity, node, message, impact, remedies, stops=True)
     if disk.silent_s:
-        message = f"{_the_disk(disk, node)} is unresponsive."
+        message = f"{_describe_disk(disk, node)} is unresponsive."
         yield Problem("disk_hangs", severity, node, message, impact, (log_remedy,), stops=True)
 
 
 def _space_problems(snapshot: Snapshot) -> Iterator[Problem]:
     disk = snapshot.disk
     node = snapshot.name
-    space_remedy = Remedy("Free up space, or add a disk or a node.", f"df -h '{disk.where}'")
+    space_remedy = Remedy("Free up space, or add a disk or a node.", f"df -h '{disk.path}'")
     inode_note = ""
     if disk.inodes_free < LOW_SHARE * disk.inodes:
         inode_note = f" {disk.inodes_free:,} of its {disk.inodes:,} inodes are free."
         space_remedy = Remedy(
             "Each chunk of a file takes one inode. Delete files, add a disk or a node, or move the "
             "data to a file system with more inodes, such as XFS.",
-            f"df -i '{disk.where}'",
+            f"df -i '{disk.path}'",
         )
     if disk.limit:
         impact = f"{disk.limit} {node} cannot store new files. It still serves reads and deletes."
@@ -91,40 +91,40 @@ def _space_problems(snapshot: Snapshot) -> Iterator[Problem]:
             f"deletes, because it reserves the last {format_size(disk.reserve)} of free space for "
             "that."
         )
-        message = f"{_the_disk(disk, node)} is full.{inode_note}"
+        message = f"{_describe_disk(disk, node)} is full.{inode_note}"
         yield Problem("disk_full", "bad", node, message, impact, (space_remedy,), stops=True)
-    elif message := _early_warning(disk, node):
+    elif message := _low_space_warning(disk, node):
         message += inode_note
         yield Problem(
             "disk_fills", "warn", node, message, "No file is affected yet.", (space_remedy,)
         )
 
 
-def _early_warning(disk: DiskState, node: str) -> str:
+def _low_space_warning(disk: DiskState, node: str) -> str:
     """Return a warning if the disk is low on space or will soon be full, otherwise ""."""
-    horizon_s = MONTH_S if disk.growth_history_s >= TRUSTED_S else WEEK_S
+    horizon_s = MONTH_S if disk.growth_history_s >= TRUSTED_HISTORY_S else WEEK_S
     if disk.full_in_s is not None and disk.full_in_s < horizon_s:
         hours = max(round(disk.full_in_s / 3600), 1)
         time_left = f"{hours / 24:.0f} days" if hours >= 48 else format_count(hours, "hour")
-        return f"{_the_disk(disk, node)} will be full in {time_left} at the current rate."
+        return f"{_describe_disk(disk, node)} will be full in {time_left} at the current rate."
     # A small store on a large disk that other programs have filled is in no danger.
     if disk.free < min(LOW_SHARE * disk.size, max(disk.stored, LOW_BYTES)):
-        return f"{_the_disk(disk, node)} has only {format_size(disk.free)} left for new files."
+        return f"{_describe_disk(disk, node)} has only {format_size(disk.free)} left for new files."
     return ""
 
 
-def _damages(snapshot: Snapshot) -> Iterator[Problem]:
+def _damage_problems(snapshot: Snapshot) -> Iterator[Problem]:
     disk = snapshot.disk
     node = snapshot.name
-    process_label = snapshot.part
+    process_label = snapshot.process_label
     if disk.restored:
         yield Problem(
             "folders_missing",
             "note",
             node,
-            f"Directories disappeared from {disk.where}, and {node} recreated them.",
+            f"Directories disappeared from {disk.path}, and {node} recreated them.",
             "If they contained data, the node restores it from other replicas.",
-            (Remedy(f"Exclude {disk.where} from cleanup jobs."),),
+            (Remedy(f"Exclude {disk.path} from cleanup jobs."),),
         )
     if disk.damaged:
         message = (
@@ -132,7 +132,7 @@ def _damages(snapshot: Snapshot) -> Iterator[Problem]:
             f"{'is' if disk.damaged == 1 else 'are'} damaged."
         )
         replace_remedy = Remedy("Replace the disk if this happens again.")
-        if snapshot.neighbours:
+        if snapshot.peers:
             impact = "They are repaired from intact replicas on other nodes, if there are any."
             yield Problem("copies_damaged", "warn", node, message, impact, (replace_remedy,))
         else:
@@ -145,7 +145,7 @@ def _damages(snapshot: Snapshot) -> Iterator[Problem]:
             )
 
 
-def _set_aside(snapshot: Snapshot) -> Iterator[Problem]:
+def _quarantine_problems(snapshot: Snapshot) -> Iterator[Problem]:
     quarantine = snapshot.disk.set_aside
     node = snapshot.name
     if quarantine.stores:
@@ -159,7 +159,7 @@ def _set_aside(snapshot: Snapshot) -> Iterator[Problem]:
         ]
         if worst_store.is_loss:
             remedies.insert(0, Remedy("Restore lost files from a backup."))
-        message = f"The store of {snapshot.part} was damaged, and {node} has rebuilt it."
+        message = f"The store of {snapshot.process_label} was damaged, and {node} has rebuilt it."
         severity: Severity = "warn" if worst_store.is_loss else "note"
         yield Problem("store_rebuilt", severity, node, message, worst_store.report, tuple(remedies))
     if quarantine.corrupt_bytes:
@@ -168,7 +168,7 @@ def _set_aside(snapshot: Snapshot) -> Iterator[Problem]:
             "note",
             node,
             f"{format_size(quarantine.corrupt_bytes)} of corrupt chunks are in quarantine in "
-            f"{snapshot.disk.where} on {node}.",
+            f"{snapshot.disk.path} on {node}.",
             "A chunk is reinstated if it reads correctly again. Its space is freed when it has "
             "been repaired, or its file is deleted.",
             (Remedy("Verify the chunks again, and list the affected files.", "dynamo scrub"),),

@@ -10,35 +10,37 @@ from shlex import quote
 
 import attrs
 
-from dynamo.kernel.hosts import by_host, host_of, index_of
+from dynamo.kernel.hosts import host_of, index_of, members_by_host
 from dynamo.kernel.ring.layout.host_disks import HostDisk
-from dynamo.ops.problems.rules.snapshot import Neighbour, Problem, Remedy, Snapshot
-from dynamo.ops.problems.rules.speed_rules import speed_up
+from dynamo.ops.problems.rules.snapshot import PeerSnapshot, Problem, Remedy, Snapshot
+from dynamo.ops.problems.rules.speed_rules import slowness_remedy
 from dynamo.text.phrases import format_names, format_size
 
-UNEQUAL = 1.25
+CAPACITY_RATIO_MAX = 1.25
 """The tolerated ratio between the disk capacities of a node's processes."""
 
 
-def with_hosts(snapshot: Snapshot) -> Snapshot:
+def merge_host_processes(snapshot: Snapshot) -> Snapshot:
     """Return the snapshot with each remote host's processes merged into a single peer entry."""
-    peers = {peer.name: peer for peer in snapshot.neighbours}
+    peers = {peer.name: peer for peer in snapshot.peers}
     return attrs.evolve(
         snapshot,
-        neighbours=tuple(
-            _as_host(host, [peers[name] for name in names])
-            for host, names in by_host(peers).items()
+        peers=tuple(
+            _merge_processes(host, [peers[name] for name in names])
+            for host, names in members_by_host(peers).items()
             if host != snapshot.name
         ),
-        change_needs=tuple(by_host(snapshot.change_needs)),
-        unreached_by=tuple(by_host(snapshot.unreached_by)),
-        releases={release: tuple(by_host(names)) for release, names in snapshot.releases.items()},
+        change_needs=tuple(members_by_host(snapshot.change_needs)),
+        unreached_by=tuple(members_by_host(snapshot.unreached_by)),
+        releases={
+            release: tuple(members_by_host(names)) for release, names in snapshot.releases.items()
+        },
     )
 
 
-def _as_host(name: str, processes: Sequence[Neighbour]) -> Neighbour:
+def _merge_processes(name: str, processes: Sequence[PeerSnapshot]) -> PeerSnapshot:
     running = [process for process in processes if process.is_running]
-    down = [] if running else [process for process in processes if process.away_s]
+    down = [] if running else [process for process in processes if process.downtime_s]
     representative = next(
         (process for process in running if process.udp_blocked), (running or down or processes)[0]
     )
@@ -49,10 +51,12 @@ def _as_host(name: str, processes: Sequence[Neighbour]) -> Neighbour:
         liveness="dead"
         if any(process.liveness == "dead" for process in down)
         else representative.liveness,
-        away_s=min((process.away_s for process in down), default=0.0),
+        downtime_s=min((process.downtime_s for process in down), default=0.0),
         died_s=min(death_ages, default=None),
-        kept=sum(process.kept for process in down),
-        keepers=tuple(by_host(holder for process in down for holder in process.keepers)),
+        hint_count=sum(process.hint_count for process in down),
+        hint_holders=tuple(
+            members_by_host(holder for process in down for holder in process.hint_holders)
+        ),
         mismatch=next((process.mismatch for process in running if process.mismatch), ""),
         refilling=sum(process.refilling for process in running),
         undelivered=sum(process.undelivered for process in running),
@@ -67,13 +71,17 @@ def process_problems(snapshot: Snapshot) -> Iterator[Problem]:
         if snapshot.disk.is_listed:
             impact = "No file is affected, but the cluster has less capacity than it could have."
         yield Problem("processes_unused", "note", snapshot.name, snapshot.unused_processes, impact)
-    peers = {peer.name: peer for peer in snapshot.neighbours}
+    peers = {peer.name: peer for peer in snapshot.peers}
     yield from _disk_problems(snapshot, peers)
     missing = (
         name for name in snapshot.silent_processes if name in peers and name not in snapshot.disks
     )
-    for host, names in by_host(name for name in missing if _is_out(peers[name])).items():
-        count = sum(host_of(name) == host and _belongs(process) for name, process in peers.items())
+    for host, names in members_by_host(
+        name for name in missing if _is_unreachable(peers[name])
+    ).items():
+        count = sum(
+            host_of(name) == host and _is_host_member(process) for name, process in peers.items()
+        )
         count += host == snapshot.name
         verb, noun = ("is", "process") if len(names) == 1 else ("are", "processes")
         data_impact = "Some files temporarily have one replica fewer. Nothing is lost."
@@ -91,25 +99,28 @@ def process_problems(snapshot: Snapshot) -> Iterator[Problem]:
             f"{host} is up, but {len(names)} of its {count} processes {verb} down ({noun} "
             f"{format_names(str(index_of(name) + 1) for name in names)}).",
             f"{data_impact} If a process has exited, {host} restarts it.",
-            (check_log_remedy([host]), speed_up(snapshot) if is_slow else Remedy(firewall_advice)),
+            (
+                check_log_remedy([host]),
+                slowness_remedy(snapshot) if is_slow else Remedy(firewall_advice),
+            ),
         )
 
 
-def _disk_problems(snapshot: Snapshot, peers: Mapping[str, Neighbour]) -> Iterator[Problem]:
+def _disk_problems(snapshot: Snapshot, peers: Mapping[str, PeerSnapshot]) -> Iterator[Problem]:
     """Yield a problem for each failed disk, and for processes on disks of different sizes."""
     for name, disk in snapshot.disks.items():
         is_unreachable = (
-            name in snapshot.silent_processes and name in peers and _is_out(peers[name])
+            name in snapshot.silent_processes and name in peers and _is_unreachable(peers[name])
         )
         if disk.state != "lost" and (disk.fault or is_unreachable):
-            yield _disk_away(snapshot, name, disk)
-    if snapshot.process_capacities and max(snapshot.process_capacities) > UNEQUAL * min(
+            yield _disk_down_problem(snapshot, name, disk)
+    if snapshot.process_capacities and max(snapshot.process_capacities) > CAPACITY_RATIO_MAX * min(
         snapshot.process_capacities
     ):
         smallest = format_size(min(snapshot.process_capacities))
         largest = format_size(max(snapshot.process_capacities))
         command = (
-            f"dynamo disk add {quote(snapshot.name)} {quote(snapshot.disk.where)} "
+            f"dynamo disk add {quote(snapshot.name)} {quote(snapshot.disk.path)} "
             f"--node {snapshot.node}"
         )
         yield Problem(
@@ -123,7 +134,7 @@ def _disk_problems(snapshot: Snapshot, peers: Mapping[str, Neighbour]) -> Iterat
         )
 
 
-def _disk_away(snapshot: Snapshot, name: str, disk: HostDisk) -> Problem:
+def _disk_down_problem(snapshot: Snapshot, name: str, disk: HostDisk) -> Problem:
     host = host_of(name)
     folder = disk.folder or name
     data_impact = "The files on it temporarily have one replica fewer."
@@ -150,16 +161,16 @@ def _disk_away(snapshot: Snapshot, name: str, disk: HostDisk) -> Problem:
     return Problem("disk_away", "warn", host, message, impact, tuple(remedies))
 
 
-def _is_out(process: Neighbour) -> bool:
+def _is_unreachable(process: PeerSnapshot) -> bool:
     """Return True if a process is down or unreachable.
 
     Suspicion is not enough, because the whole host may just have failed.
     """
-    return process.away_s > 0 or process.tcp_blocked
+    return process.downtime_s > 0 or process.tcp_blocked
 
 
-def _belongs(process: Neighbour) -> bool:
-    return process.is_running or process.away_s > 0
+def _is_host_member(process: PeerSnapshot) -> bool:
+    return process.is_running or process.downtime_s > 0
 
 
 def check_log_remedy(hosts: Iterable[str]) -> Remedy:

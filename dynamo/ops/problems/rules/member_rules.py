@@ -5,37 +5,39 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dynamo.kernel.model.size_limits import VERSIONS_MANY, VERSIONS_MAX
-from dynamo.ops.problems.rules.snapshot import Neighbour, Problem, Remedy, Snapshot
+from dynamo.ops.problems.rules.snapshot import PeerSnapshot, Problem, Remedy, Snapshot
 from dynamo.text.phrases import format_count, format_names
 
-TOGETHER_S = 3.0
+SIMULTANEOUS_S = 3.0
 """Member failures detected within this many seconds count as simultaneous."""
 
 
 def member_problems(snapshot: Snapshot) -> Iterator[Problem]:
     """Yield the problems of live members, and of simultaneous failures in a zone."""
-    for peer in snapshot.neighbours:
+    for peer in snapshot.peers:
         if peer.undelivered and not peer.tcp_blocked:
-            yield _undelivered(snapshot, peer)
+            yield _stuck_hints_problem(snapshot, peer)
         if peer.udp_blocked:
-            yield _udp_blocked(snapshot, peer)
+            yield _udp_blocked_problem(snapshot, peer)
     yield from _zone_problems(snapshot)
     if len(snapshot.releases) > 1:
-        yield _mixed_releases(snapshot)
+        yield _mixed_releases_problem(snapshot)
     if snapshot.crowded:
-        yield _crowded_files(snapshot)
+        yield _many_siblings_problem(snapshot)
 
 
 def tcp_problems(snapshot: Snapshot) -> Iterator[Problem]:
     """Yield problems for unreachable TCP ports on members whose UDP gossip works."""
-    blocked_peers = [peer for peer in snapshot.neighbours if peer.tcp_blocked]
-    live_peers = [peer for peer in snapshot.neighbours if not peer.away_s]
+    blocked_peers = [peer for peer in snapshot.peers if peer.tcp_blocked]
+    live_peers = [peer for peer in snapshot.peers if not peer.downtime_s]
     # If both directions fail, the other member's problem covers it.
     reporters = set(snapshot.unreached_by) - {peer.name for peer in blocked_peers}
     if reporters:
-        yield _port_closed(snapshot.name, snapshot.address, format_names(reporters))
+        yield _closed_port_problem(snapshot.name, snapshot.address, format_names(reporters))
     if len(blocked_peers) < max(len(live_peers), 2):
-        yield from (_port_closed(peer.name, peer.address, snapshot.name) for peer in blocked_peers)
+        yield from (
+            _closed_port_problem(peer.name, peer.address, snapshot.name) for peer in blocked_peers
+        )
         return
     addresses = format_names(peer.address for peer in blocked_peers)
     yield Problem(
@@ -53,7 +55,7 @@ def tcp_problems(snapshot: Snapshot) -> Iterator[Problem]:
     )
 
 
-def _port_closed(name: str, address: str, reporters: str) -> Problem:
+def _closed_port_problem(name: str, address: str, reporters: str) -> Problem:
     # Both sides use the same text, so that `dynamo doctor` can deduplicate it.
     return Problem(
         "port_closed",
@@ -71,7 +73,7 @@ def _port_closed(name: str, address: str, reporters: str) -> Problem:
     )
 
 
-def _undelivered(snapshot: Snapshot, peer: Neighbour) -> Problem:
+def _stuck_hints_problem(snapshot: Snapshot, peer: PeerSnapshot) -> Problem:
     local_name = snapshot.name
     name = peer.name
     hints = format_count(peer.undelivered, "hint")
@@ -86,13 +88,13 @@ def _undelivered(snapshot: Snapshot, peer: Neighbour) -> Problem:
             Remedy(f"Check the log of {local_name} for the cause."),
             Remedy(
                 "Check whether the handoff task is paused or throttled.",
-                snapshot.ask("/v1/background"),
+                snapshot.curl_command("/v1/background"),
             ),
         ),
     )
 
 
-def _udp_blocked(snapshot: Snapshot, peer: Neighbour) -> Problem:
+def _udp_blocked_problem(snapshot: Snapshot, peer: PeerSnapshot) -> Problem:
     advice = (
         f"Configure the firewalls to allow UDP between {snapshot.address} and {peer.address}, both "
         "ways."
@@ -115,12 +117,12 @@ def _udp_blocked(snapshot: Snapshot, peer: Neighbour) -> Problem:
 def _zone_problems(snapshot: Snapshot) -> Iterator[Problem]:
     """Yield a problem for each zone of which several members died at the same time."""
     deaths_by_zone: dict[str, list[tuple[float, str]]] = {}
-    for peer in snapshot.neighbours:
+    for peer in snapshot.peers:
         if peer.died_s is not None:
             deaths_by_zone.setdefault(peer.zone, []).append((peer.died_s, peer.name))
     for zone, deaths in sorted(deaths_by_zone.items()):
         latest_s = min(deaths)[0]
-        names = [name for died_s, name in deaths if died_s - latest_s <= TOGETHER_S]
+        names = [name for died_s, name in deaths if died_s - latest_s <= SIMULTANEOUS_S]
         if len(names) > 1:
             yield Problem(
                 "zone_away",
@@ -137,7 +139,7 @@ def _zone_problems(snapshot: Snapshot) -> Iterator[Problem]:
             )
 
 
-def _mixed_releases(snapshot: Snapshot) -> Problem:
+def _mixed_releases_problem(snapshot: Snapshot) -> Problem:
     summary = ", ".join(
         f"{release or 'an older one'} ({format_names(names)})"
         for release, names in sorted(snapshot.releases.items())
@@ -152,7 +154,7 @@ def _mixed_releases(snapshot: Snapshot) -> Problem:
     )
 
 
-def _crowded_files(snapshot: Snapshot) -> Problem:
+def _many_siblings_problem(snapshot: Snapshot) -> Problem:
     """Return one problem for all files with many siblings, naming the worst."""
     name, count = max(snapshot.crowded.items(), key=lambda item: (item[1], item[0]))
     other_count = len(snapshot.crowded) - 1

@@ -61,7 +61,7 @@ class Problem(msgspec.Struct, frozen=True):
     """True if the problem fails the readiness check. `SelfCheck` lists the rules that may."""
 
 
-Found = tuple[Problem, float]
+TimedProblem = tuple[Problem, float]
 """A problem, and the time when it began, in seconds since the epoch."""
 
 
@@ -93,18 +93,18 @@ class FailureTolerance(msgspec.Struct, frozen=True):
 
 
 @attrs.frozen(kw_only=True)
-class Neighbour:
+class PeerSnapshot:
     """Another member as this node sees it."""
 
     name: str
     liveness: str = "alive"
-    away_s: float = 0.0
+    downtime_s: float = 0.0
     """How long the member has been down, or 0 if it is up."""
 
-    kept: int = 0
+    hint_count: int = 0
     """The number of hints stored for the member."""
 
-    keepers: tuple[str, ...] = ()
+    hint_holders: tuple[str, ...] = ()
     """The nodes that hold hints for the member."""
 
     mismatch: str = ""
@@ -142,19 +142,19 @@ class Neighbour:
     round_trip_s: float | None = None
     """The member's minimum recent round-trip time, or None if unknown."""
 
-    takes_connections: bool = False
+    accepts_connections: bool = False
     """True if the member accepts connections but does not respond, so its process exists."""
 
     @property
     def is_running(self) -> bool:
-        return not self.away_s and self.liveness in ("alive", "suspect")
+        return not self.downtime_s and self.liveness in ("alive", "suspect")
 
 
 @attrs.frozen(kw_only=True)
 class DiskState:
     """The disk that holds the data directory."""
 
-    where: str = ""
+    path: str = ""
     """Path of the data directory."""
 
     is_listed: bool = False
@@ -214,12 +214,12 @@ class Snapshot:
     has_tls: bool = False
 
     joined: bool = True
-    why_not_joined: str = ""
+    not_joined_reason: str = ""
     mismatch: bool = False
     """True if this node cannot join because its configuration differs from the members'."""
 
     directory_fault: Literal["", "outdated", "replaced"] = ""
-    """What is wrong with this node's data directory. `why_not_joined` then has the remedy."""
+    """What is wrong with this node's data directory. `not_joined_reason` then has the remedy."""
 
     role: str = "active"
 
@@ -261,7 +261,7 @@ class Snapshot:
     serves_s3: bool = False
 
     partitions: Partitions = attrs.field(factory=Partitions)
-    neighbours: tuple[Neighbour, ...] = ()
+    peers: tuple[PeerSnapshot, ...] = ()
     disk: DiskState = attrs.field(factory=DiskState)
     speed: SpeedReport = attrs.field(factory=SpeedReport)
     slow: tuple[str, ...] = ()
@@ -328,7 +328,7 @@ class Snapshot:
     """The reason why the log cannot be written, or "" if it can."""
 
     @property
-    def part(self) -> str:
+    def process_label(self) -> str:
         """The node name, with the process number on a multi-process node."""
         return f"{self.name} (process {self.process})" if self.process else self.name
 
@@ -337,7 +337,7 @@ class Snapshot:
         """This node's address as a value for `dynamo --node`."""
         return f"https://{self.api}" if self.has_tls else self.api
 
-    def ask(self, path: str, options: str = "") -> str:
+    def curl_command(self, path: str, options: str = "") -> str:
         """Return a curl command for a request to this node."""
         if self.has_tls:
             options += ' --cacert ca.pem -H "Authorization: Bearer $DYNAMO_ADMIN_TOKEN"'

@@ -14,16 +14,16 @@ import attrs
 
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.wire.speed import SpeedReport
-from dynamo.ops.problems.rules.snapshot import Neighbour, Problem, Remedy, Snapshot
-from dynamo.text.phrases import latency
+from dynamo.ops.problems.rules.snapshot import PeerSnapshot, Problem, Remedy, Snapshot
+from dynamo.text.phrases import render_latency
 
-CODES = ("processors_starved", "node_slow", "disk_slow")
+SLOWNESS_CODES = ("processors_starved", "node_slow", "disk_slow")
 
-SLOW_ANSWER_S = 0.25
-UNLIKE_FACTOR = 5
+SLOW_RESPONSE_S = 0.25
+OUTLIER_FACTOR = 5
 """A member is slow if its round trip reaches both this time and this multiple of the median."""
 
-AWAY_S = 20.0
+DOWN_GRACE_S = 20.0
 """A slow member that was marked down less than this long ago is assumed to be still running."""
 
 _EFFECT = "Requests that need this node are slow, and some may fail. Nothing is lost."
@@ -45,16 +45,16 @@ def explain_by_speed(snapshot: Snapshot) -> tuple[list[Problem], Snapshot]:
         attrs.evolve(peer, tcp_blocked=False, udp_blocked=False)
         if is_explained(peer.name)
         else peer
-        for peer in snapshot.neighbours
+        for peer in snapshot.peers
     )
     unreached_by = tuple(name for name in snapshot.unreached_by if not is_explained(name))
     reduced_snapshot = attrs.evolve(
-        snapshot, slow=slow_hosts, neighbours=tuple(peers), unreached_by=unreached_by
+        snapshot, slow=slow_hosts, peers=tuple(peers), unreached_by=unreached_by
     )
     return list(problems.values()), reduced_snapshot
 
 
-def speed_up(snapshot: Snapshot) -> Remedy:
+def slowness_remedy(snapshot: Snapshot) -> Remedy:
     """Return the remedy for a problem caused by slow nodes."""
     return Remedy(
         f"Fix the slowness of {' and '.join(snapshot.slow[:3])}. This command shows the cause.",
@@ -64,33 +64,35 @@ def speed_up(snapshot: Snapshot) -> Remedy:
 
 def _speed_problems(snapshot: Snapshot) -> Iterator[Problem]:
     is_hindered = not snapshot.joined or any(
-        _has_trouble(snapshot, peer) for peer in snapshot.neighbours if not peer.away_s
+        _has_timeouts(snapshot, peer) for peer in snapshot.peers if not peer.downtime_s
     )
-    yield from _reported(snapshot.name, snapshot.speed, is_hindered)
-    for peer in snapshot.neighbours:
-        if peer.away_s < AWAY_S and peer.liveness != "left":
-            yield from _reported(host_of(peer.name), peer.speed, _has_trouble(snapshot, peer))
+    yield from _self_reported_problems(snapshot.name, snapshot.speed, is_hindered)
+    for peer in snapshot.peers:
+        if peer.downtime_s < DOWN_GRACE_S and peer.liveness != "left":
+            yield from _self_reported_problems(
+                host_of(peer.name), peer.speed, _has_timeouts(snapshot, peer)
+            )
     if not snapshot.speed.stalls:  # Otherwise this node's own measurements are wrong.
-        yield from _answering_slowly(snapshot)
+        yield from _round_trip_problems(snapshot)
 
 
-def _has_trouble(snapshot: Snapshot, peer: Neighbour) -> bool:
+def _has_timeouts(snapshot: Snapshot, peer: PeerSnapshot) -> bool:
     """Return True if requests between this node and a member are timing out."""
     return peer.tcp_blocked or peer.udp_blocked or peer.name in snapshot.unreached_by
 
 
-def _reported(node: str, speed: SpeedReport, has_timeouts: bool) -> Iterator[Problem]:
+def _self_reported_problems(node: str, speed: SpeedReport, has_timeouts: bool) -> Iterator[Problem]:
     """Yield the problems in a member's own speed report."""
     if speed.is_slow or (speed.stalls and has_timeouts):
-        yield _stalling(node, speed)
+        yield _stall_problem(node, speed)
     if speed.slow_disk:
         yield Problem(
             "disk_slow",
             "warn",
             node,
             f"The disk of {node} with {speed.slow_disk} is slow.",
-            f"Its sync latency is {latency(speed.sync)} or more, which delays writes that need "
-            "this node. Nothing is lost.",
+            f"Its sync latency is {render_latency(speed.sync)} or more, which delays writes "
+            "that need this node. Nothing is lost.",
             (
                 Remedy(
                     f"Check on {node} whether other programs keep the disk busy.", "iostat -x 5"
@@ -102,8 +104,10 @@ def _reported(node: str, speed: SpeedReport, has_timeouts: bool) -> Iterator[Pro
         )
 
 
-def _stalling(node: str, speed: SpeedReport) -> Problem:
-    impact = f"Its event loop is often delayed, by {latency(speed.delay)} on average. {_EFFECT}"
+def _stall_problem(node: str, speed: SpeedReport) -> Problem:
+    impact = (
+        f"Its event loop is often delayed, by {render_latency(speed.delay)} on average. {_EFFECT}"
+    )
     if speed.stalls == "starved":
         message = f"{node} is slow, because its CPUs are overloaded."
         remedy = Remedy(f"Check what else runs on {node}. Stop it, or add CPUs.", "top")
@@ -121,39 +125,39 @@ def _stalling(node: str, speed: SpeedReport) -> Problem:
     return Problem("node_slow", "warn", node, message, impact, (remedy,))
 
 
-def _answering_slowly(snapshot: Snapshot) -> Iterator[Problem]:
+def _round_trip_problems(snapshot: Snapshot) -> Iterator[Problem]:
     """Yield problems for members with high round-trip times that report no stalls themselves."""
-    peers = [peer for peer in snapshot.neighbours if not peer.away_s and not peer.speed.stalls]
+    peers = [peer for peer in snapshot.peers if not peer.downtime_s and not peer.speed.stalls]
     round_trips = {
         host_of(peer.name): peer.round_trip_s for peer in peers if peer.round_trip_s is not None
     }
     round_trips.pop(snapshot.name, None)
-    if len(round_trips) > 1 and min(round_trips.values()) >= SLOW_ANSWER_S:
-        yield _far(
+    if len(round_trips) > 1 and min(round_trips.values()) >= SLOW_RESPONSE_S:
+        yield _slow_response_problem(
             snapshot.name,
             "Its round-trip time to every other node is "
-            f"{latency(min(round_trips.values()))} or more.",
+            f"{render_latency(min(round_trips.values()))} or more.",
         )
     for node, trip_s in round_trips.items():
-        if trip_s >= SLOW_ANSWER_S:
+        if trip_s >= SLOW_RESPONSE_S:
             other_trips = [
                 round_trip_s for name, round_trip_s in round_trips.items() if name != node
             ]
-            if other_trips and trip_s >= UNLIKE_FACTOR * median(other_trips):
-                yield _far(
+            if other_trips and trip_s >= OUTLIER_FACTOR * median(other_trips):
+                yield _slow_response_problem(
                     node,
-                    f"Its round-trip time from {snapshot.name} is {latency(trip_s)}, compared with "
-                    f"{latency(median(other_trips))} for the other nodes.",
+                    f"Its round-trip time from {snapshot.name} is {render_latency(trip_s)}, "
+                    f"compared with {render_latency(median(other_trips))} for the other nodes.",
                 )
     for peer in peers:
-        if peer.tcp_blocked and peer.takes_connections:
-            yield _far(
+        if peer.tcp_blocked and peer.accepts_connections:
+            yield _slow_response_problem(
                 host_of(peer.name),
                 f"It accepts connections from {snapshot.name}, but does not respond in time.",
             )
 
 
-def _far(node: str, measurement: str) -> Problem:
+def _slow_response_problem(node: str, measurement: str) -> Problem:
     return Problem(
         "node_slow",
         "warn",

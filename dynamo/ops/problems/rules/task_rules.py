@@ -15,7 +15,7 @@ STALLED_S = 300.0
 _CAUSES = frozenset(
     (
         *OUTAGE_CODES,
-        *speed_rules.CODES,
+        *speed_rules.SLOWNESS_CODES,
         *("node_away", "process_away", "disk_away", "port_closed", "tcp_blocked"),
         *("not_joined", "configuration_differs", "neighbour_differs", "change_waits"),
         *("directory_outdated", "directory_replaced", "disk_fails", "disk_hangs", "disk_full"),
@@ -45,7 +45,7 @@ def is_explained(task: str, codes: Collection[str]) -> bool:
 
 def task_problems(snapshot: Snapshot) -> Iterator[Problem]:
     for task in snapshot.paused:
-        resume_command = snapshot.ask(f"/v1/background/{task}/resume", " -X POST")
+        resume_command = snapshot.curl_command(f"/v1/background/{task}/resume", " -X POST")
         yield Problem(
             "task_paused",
             "note",
@@ -56,15 +56,15 @@ def task_problems(snapshot: Snapshot) -> Iterator[Problem]:
         )
     for task, last_failure in snapshot.stalled.items():
         if task not in snapshot.paused:
-            yield _stalled(snapshot, task, last_failure)
+            yield _stalled_task_problem(snapshot, task, last_failure)
 
 
-def _stalled(snapshot: Snapshot, task: str, last_failure: str) -> Problem:
+def _stalled_task_problem(snapshot: Snapshot, task: str, last_failure: str) -> Problem:
     remedies: tuple[Remedy, ...] = (Remedy(f"Restart {snapshot.name}. The task then continues."),)
     reason = "Its current step does not end."
     if last_failure:
         reason = f"Its last failure: {last_failure.rstrip('.')}."
-        hurry_command = snapshot.ask(f"/v1/background/{task}/hurry", " -X POST")
+        hurry_command = snapshot.curl_command(f"/v1/background/{task}/hurry", " -X POST")
         remedies = (
             Remedy("Remove the cause. The task retries by itself, or at once with:", hurry_command),
             Remedy(f"If the cause is unclear, check the log of {snapshot.name}, and restart it."),

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from cryptography import x509
 
-from dynamo.client.node_list import is_loopback, node_url, short
+from dynamo.client.node_list import display_url, is_loopback, node_url
 from dynamo.features.s3.commands.balancers.upstreams import Upstream, Upstreams
 
 UNKNOWN_NAME = "NAME-IN-CERTIFICATE"
@@ -69,8 +69,8 @@ def _list_nodes(members: Iterable[Mapping[str, Any]]) -> list[Upstream]:
         name = re.sub(r"[^A-Za-z0-9._-]", "_", member["name"])
         while name in nodes:
             name += "_"
-        s3 = short(node_url(member["s3"])) if member.get("s3") else ""
-        nodes[name] = Upstream(name, short(node_url(member["api"])), s3)
+        s3 = display_url(node_url(member["s3"])) if member.get("s3") else ""
+        nodes[name] = Upstream(name, display_url(node_url(member["api"])), s3)
     return list(nodes.values())
 
 

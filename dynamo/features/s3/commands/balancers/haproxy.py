@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dynamo.features.s3.commands.balancers.durations import DURATIONS
-from dynamo.features.s3.commands.balancers.routes import REPEATABLE, SLOW
+from dynamo.features.s3.commands.balancers.routes import REPEATABLE_ROUTES, SLOW_ROUTES
 from dynamo.features.s3.commands.balancers.upstreams import CA_FILE, Upstreams, find_host_name
 from dynamo.timeouts import BURST_S, REQUEST_S, SHORT_QUEUE_S
 
@@ -14,7 +14,7 @@ UNQUEUED_PER_NODE = 12
 """A node queues nothing below this many requests (`dynamo.http.admission_limit`)."""
 
 
-def render(upstreams: Upstreams) -> str:
+def render_config(upstreams: Upstreams) -> str:
     """Return a complete `haproxy.cfg`."""
     tls = _TLS % {"ca": CA_FILE, "name": upstreams.tls_name} if upstreams.tls_name else ""
     config = _HEAD % {
@@ -26,8 +26,8 @@ def render(upstreams: Upstreams) -> str:
     api_addresses = {node.name: node.api for node in upstreams.nodes}
     config += _REST % {
         **_render_parts("nodes", api_addresses, upstreams),
-        "repeatable": _render_acl("is_repeatable", REPEATABLE),
-        "slow": _render_acl("is_slow", SLOW),
+        "repeatable": _render_acl("is_repeatable", REPEATABLE_ROUTES),
+        "slow": _render_acl("is_slow", SLOW_ROUTES),
         "checked": _render_servers(api_addresses, "check", upstreams),
     }
     if s3_addresses := {node.name: node.s3 for node in upstreams.nodes if node.s3}:

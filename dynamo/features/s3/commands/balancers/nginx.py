@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from dynamo.features.s3.commands.balancers.durations import DURATIONS
-from dynamo.features.s3.commands.balancers.routes import REPEATABLE, SLOW
+from dynamo.features.s3.commands.balancers.routes import REPEATABLE_ROUTES, SLOW_ROUTES
 from dynamo.features.s3.commands.balancers.upstreams import CA_FILE, Upstreams, find_host_name
 
 TRIES_MAX = 6
 
 
-def render(upstreams: Upstreams) -> str:
+def render_config(upstreams: Upstreams) -> str:
     """Return a file for `/etc/nginx/conf.d`."""
-    rules = [f'    "~{pattern}" @slow;' for pattern in SLOW]
-    rules += [f'    "~{pattern}" $dynamo_by_size;' for pattern in REPEATABLE]
+    rules = [f'    "~{pattern}" @slow;' for pattern in SLOW_ROUTES]
+    rules += [f'    "~{pattern}" $dynamo_by_size;' for pattern in REPEATABLE_ROUTES]
     config = _HEAD + _REST % {
         "rules": "\n".join(rules),
         **_render_parts("dynamo", [node.api for node in upstreams.nodes], upstreams),

@@ -6,7 +6,7 @@ safe by default.
 
 from __future__ import annotations
 
-REPEATABLE = (
+REPEATABLE_ROUTES = (
     "^(GET|HEAD|OPTIONS) ",
     "^POST /(create|read|update|delete|status)(/|$)",
     "^POST /v1/(links|buckets/[^/]+/zip)/?$",
@@ -14,7 +14,7 @@ REPEATABLE = (
 )
 """Requests that only read, or whose repetition the nodes recognize."""
 
-SLOW = (
+SLOW_ROUTES = (
     "^GET /v1/(audit|backup|events|redundancy|ring/plan|trace)",
     "^(GET|POST) /v1/buckets/[^/]+/(changes|zip)/?$",
 )
