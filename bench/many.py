@@ -364,8 +364,8 @@ def tables_of(config: Config, number: int, layout: Layout) -> dict[str, Any]:
 def said_in_memory(world: World) -> Any:
     """Return a replacement for `RemoteReplica.hello` that needs no network."""
 
-    async def hello(self: RemoteReplica, timeout: float, *, asker: str = "") -> NodeInfo:
-        return world.node(self.name).identity.info(asker)
+    async def hello(self: RemoteReplica, timeout: float, *, requester: str = "") -> NodeInfo:
+        return world.node(self.name).identity.info(requester)
 
     return hello
 

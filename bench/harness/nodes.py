@@ -249,7 +249,7 @@ def start_nodes(
 
     `more` is added to their configuration files. Otherwise they use the defaults.
     `s3_ports` are the ports for S3, one for each node. With `keys` clients need an access
-    key, and `DiskProcess.ask` sends the administrator's token. `tls` is for clients and between the
+    key, and `Process.ask` sends the administrator's token. `tls` is for clients and between the
     nodes. `enter` has a function for each node, which is called in its process first. The nodes
     are spread over `zones`, or else each has its own.
     """

@@ -15,7 +15,7 @@ from tests.support.scripted_node import ScriptedNode, run_command
 PATIENT = """
 from dynamo.cli import main
 from dynamo.client import completion
-completion.ANSWER_S = 60
+completion.READ_TIMEOUT_S = 60
 main()
 """
 """The command, without the short timeout of completion, which a busy machine would exceed."""

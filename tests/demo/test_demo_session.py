@@ -54,8 +54,8 @@ class FakeNodes:
 
         launcher.makeConnection(SimpleNamespace(writeSequence=carry_out))
 
-    async def ask(
-        self, method: str, url: str, body: bytes | None = None, seconds: float = 1
+    async def request(
+        self, method: str, url: str, body: bytes | None = None, timeout_s: float = 1
     ) -> DemoResponse:
         self.asked.append(url)
         if "/v1/events" in url:

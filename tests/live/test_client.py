@@ -91,7 +91,7 @@ async def test_a_partition_aware_client_reaches_a_node_over_tls(tmp_path, monkey
     cluster = BalancedCluster("haproxy", tmp_path, ["n1"])
     for variable, value in cluster.client_variables().items():
         monkeypatch.setenv(variable, value)
-    for limit in ("REFRESH_S", "PROBE_S", "VERIFY_S"):
+    for limit in ("REFRESH_S", "PROBE_TIMEOUT_S", "VERIFY_TIMEOUT_S"):
         monkeypatch.setattr(partition_aware, limit, PATIENCE_S)
     monkeypatch.setattr(transport, "CONNECT_TIMEOUT_S", PATIENCE_S)
 

@@ -108,7 +108,7 @@ class Pair:
 
     def serve(self, signer: Signer, wall: float = NOW) -> str:
         me: Any = Loner()
-        me.handle_hello, me.handle_exchange = lambda asker: HELLO, self._state
+        me.handle_hello, me.handle_exchange = lambda requester: HELLO, self._state
         face = peer_api(self.local, signer, wall, me)
         limit = 64 * 1024 * 1024
         return self.listen(

@@ -21,8 +21,8 @@ HANG = """
 import ctypes, os, signal, time
 from dynamo.process import restart
 
-restart.HANDLER_S = 1
-restart.end_on_signals_as_init()
+restart.HANDLER_TIMEOUT_S = 1
+restart.install_pid1_handlers()
 hang = ctypes.PyDLL(None).pause  # It keeps the interpreter's lock.
 restart.Restarter((), time.monotonic, hang).handle_fatal_signals()
 os.kill(1, signal.{name})
