@@ -44,7 +44,7 @@ def on_disk(**changes: Any) -> list[Problem]:
 
 
 def neighbour(**changes: Any) -> list[Problem]:
-    return found(neighbours=(attrs.evolve(WELL.peers[0], **changes), WELL.peers[1]))
+    return found(peers=(attrs.evolve(WELL.peers[0], **changes), WELL.peers[1]))
 
 
 def test_a_healthy_cluster_has_no_problems() -> None:
@@ -67,9 +67,9 @@ CASES: list[tuple[list[Problem], str, str, bool, str]] = [
     (on_disk(full_in_s=7200.0), "disk_fills", "warn", False, "full in 2 hours"),
     (on_disk(restored=1), "folders_missing", "note", False, "Directories disappeared from /data"),
     (on_disk(damaged=3), "copies_damaged", "warn", False, "3 replicas on the disk of n1"),
-    (found(joined=False, why_not_joined="So."), "not_joined", "warn", True, "So."),
+    (found(joined=False, not_joined_reason="So."), "not_joined", "warn", True, "So."),
     (
-        found(joined=False, mismatch=True, why_not_joined="So."),
+        found(joined=False, mismatch=True, not_joined_reason="So."),
         "configuration_differs",
         "bad",
         True,
@@ -98,9 +98,15 @@ CASES: list[tuple[list[Problem], str, str, bool, str]] = [
         False,
         "All files have fewer than 3 reachable replicas.",
     ),
-    (neighbour(away_s=1.0), "node_away", "warn", False, "n2 is down. All data is still available"),
-    (neighbour(away_s=1.0, liveness="left"), "node_away", "warn", False, "n2 was stopped."),
-    (neighbour(away_s=3600.0), "node_away", "warn", False, "n2 is down, for over an hour."),
+    (
+        neighbour(downtime_s=1.0),
+        "node_away",
+        "warn",
+        False,
+        "n2 is down. All data is still available",
+    ),
+    (neighbour(downtime_s=1.0, liveness="left"), "node_away", "warn", False, "n2 was stopped."),
+    (neighbour(downtime_s=3600.0), "node_away", "warn", False, "n2 is down, for over an hour."),
     (neighbour(mismatch="is odd"), "neighbour_differs", "warn", False, "n2 is odd."),
     (neighbour(refilling=5), "disk_refills", "note", False, "5 partitions are left"),
     (neighbour(clock_ahead_s=3.0), "clock_off", "warn", False, "n2 is 3 s ahead of the clock"),
@@ -168,15 +174,15 @@ def test_members_of_a_zone_that_die_together_are_reported_once() -> None:
     """Others of the zone may have been down for long. Members of several zones are a chance."""
     members = [("n2", "z1", 99.0), ("n3", "z1", 7.0), ("n4", "z1", 5.5), ("n5", "z2", 5.0)]
     neighbours = tuple(PeerSnapshot(name=n, zone=z, died_s=s) for n, z, s in members)
-    (problem,) = found(neighbours=neighbours)
+    (problem,) = found(peers=neighbours)
     assert (problem.code, problem.about) == ("zone_away", "z1")
     assert problem.says == "n3 and n4 of zone z1 went down at the same time."
-    assert found(neighbours=neighbours[2:]) == []
+    assert found(peers=neighbours[2:]) == []
 
 
 def test_hints_for_a_node_that_is_down_are_reported() -> None:
     """The report also has a command that removes the node. It works for any name."""
-    (problem,) = neighbour(name="it's", away_s=5.0, kept=412, keepers=("n1", "n4"))
+    (problem,) = neighbour(name="it's", downtime_s=5.0, hint_count=412, hint_holders=("n1", "n4"))
     assert problem.means == "412 hints are stored for it on n1 and n4."
     command = problem.do[1].command
     assert split(command) == ["dynamo", "ring", "remove", "it's", "--node", "127.0.0.1:8001"]
@@ -216,18 +222,18 @@ def test_members_that_are_down_are_removed_together_if_enough_remain(
     changes: dict[str, Any], command: str
 ) -> None:
     down = tuple(PeerSnapshot(name=name, downtime_s=5.0) for name in ("n2", "n3"))
-    problem, _ = found(members=5, alive=3, neighbours=down, **changes)
+    problem, _ = found(members=5, alive=3, peers=down, **changes)
     assert problem.do[1].command == f"dynamo ring {command} --node 127.0.0.1:8001"
 
 
 def test_waiting_for_a_removal_is_advised_only_if_no_other_member_is_down() -> None:
     removed = PeerSnapshot(name="n2", downtime_s=5.0, is_removed=True)
-    assert found(neighbours=(removed,))[0].do[0].command.startswith("dynamo wait")
-    assert found(neighbours=(removed, PeerSnapshot(name="n3", downtime_s=5.0)))[0].do == ()
+    assert found(peers=(removed,))[0].do[0].command.startswith("dynamo wait")
+    assert found(peers=(removed, PeerSnapshot(name="n3", downtime_s=5.0)))[0].do == ()
 
 
 def test_a_recovering_node_warns_of_loss_before_a_removal() -> None:
-    (problem,) = found(neighbours=(PeerSnapshot(name="n2", downtime_s=5.0),), is_recovering=True)
+    (problem,) = found(peers=(PeerSnapshot(name="n2", downtime_s=5.0),), is_recovering=True)
     assert "would be lost" in problem.do[1].text
 
 
@@ -240,20 +246,18 @@ def test_commands_fit_a_node_that_talks_tls() -> None:
 
 
 def test_a_node_that_is_down_is_not_called_harmless_while_reads_fail() -> None:
-    problems = found(
-        alive=1, silent=("n2", "n3"), neighbours=(PeerSnapshot(name="n2", downtime_s=1.0),)
-    )
+    problems = found(alive=1, silent=("n2", "n3"), peers=(PeerSnapshot(name="n2", downtime_s=1.0),))
     assert [problem.code for problem in problems] == ["quorum_lost", "node_away"]
     assert problems[1].says == "n2 is down."
 
 
 def test_no_availability_is_claimed_that_was_not_checked_or_that_a_remedy_denies() -> None:
     down = tuple(PeerSnapshot(name=name, downtime_s=5.0) for name in ("n2", "n3"))
-    problem, _ = found(members=5, alive=3, neighbours=down)
+    problem, _ = found(members=5, alive=3, peers=down)
     assert problem.says == "n2 is down. Requests still succeed."
     assert "may have no replica" in problem.do[1].text
     for doubt in ({"availability": Availability()}, {"has_failing_disks": True}):
-        assert found(neighbours=down[:1], **doubt)[0].says == "n2 is down."
+        assert found(peers=down[:1], **doubt)[0].says == "n2 is down."
 
 
 def test_each_command_of_a_feature_names_the_node() -> None:
@@ -266,13 +270,13 @@ def test_each_command_of_a_feature_names_the_node() -> None:
 def test_the_clock_that_differs_from_all_others_is_the_wrong_one() -> None:
     """If two neighbours agree with each other, this node's clock is more likely wrong."""
     ahead = tuple(PeerSnapshot(name=name, clock_ahead_s=60.0) for name in ("n2", "n3"))
-    (problem,) = found(neighbours=ahead)
+    (problem,) = found(peers=ahead)
     assert (problem.about, problem.says) == ("n1", "The clock of n1 is 60 s behind the others.")
 
 
 def test_the_worst_problem_comes_first() -> None:
     problems = found(
-        paused=("scrub",), open_at="x:1", disk=DiskState(full=True, damaged=1), neighbours=()
+        paused=("scrub",), open_at="x:1", disk=DiskState(full=True, damaged=1), peers=()
     )
     assert [p.code for p in problems] == [
         "disk_full",

@@ -163,7 +163,7 @@ RATES = ReceiveRates(2000, 32 * 2**20)
 
 
 def expected(view: View, members: tuple[RingMember, ...], alive: str = "abcde", **more: Any) -> Any:
-    given: dict[str, Any] = {"held": HELD, "rates": RATES, "limit": 10**6, **more}
+    given: dict[str, Any] = {"usage": HELD, "rates": RATES, "limit": 10**6, **more}
     return estimate_change(view.ring, members, alive=set(alive), **given)
 
 
@@ -230,7 +230,7 @@ def test_a_plan_to_remove_a_dead_member_copies_only_from_the_others() -> None:
     desk.view.says |= {"c": (3, 3), "d": (0, 0)}
     told = desk.plan("remove=d").json()
     held = {name: HELD[name] for name in "ab"}
-    made = expected(desk.view, desk.view.ring.members[:3], "abc", held=held)
+    made = expected(desk.view, desk.view.ring.members[:3], "abc", usage=held)
     assert {move["from"] for move in told["moves"]} == set("abc")
     assert (told["bytes"], told["seconds"]) == (made.bytes, made.seconds)
     assert (told["lowest_copies"], told["why_not"]) == (1, None)

@@ -29,7 +29,7 @@ class View:
     def is_healthy(self, name: str) -> bool:
         return name not in self.away + self.late
 
-    def is_doubtful(self, name: str) -> bool:
+    def is_suspected(self, name: str) -> bool:
         return name in self.late
 
     def join(self, name: str, *, coming: bool = True) -> None:

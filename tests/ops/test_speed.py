@@ -58,9 +58,7 @@ def test_stalling_process_reports_the_cause_until_it_recovers(
     "beats",
     [
         [TimerSample(0.45, 0.2, used=0.45)],  # Its turns are long.
-        [
-            TimerSample(0.28, 0.03, used=0.09, queued=0.19)
-        ],  # Three busy processes share a processor.
+        [TimerSample(0.28, 0.03, used=0.09, queued=0.19)],  # Three busy processes share a CPU.
         [TimerSample(3600.0, 3599.75), *[TimerSample(0.25, 0.0)] * 200],  # The machine has slept.
     ],
 )
@@ -100,7 +98,7 @@ def told(problems: list[Problem]) -> list[tuple[str, str]]:
 
 def test_all_nodes_agree_about_a_slow_node() -> None:
     for report in (PAUSED, SpeedReport(sync=0.4, slow_disk="/data/store")):
-        assert neighbour(speed=report) == found(name="n2", neighbours=(), speed=report) != []
+        assert neighbour(speed=report) == found(name="n2", peers=(), speed=report) != []
 
 
 @pytest.mark.parametrize("sign", [{"tcp_blocked": True}, {"udp_blocked": True}])
@@ -108,7 +106,7 @@ def test_missed_responses_are_blamed_on_the_process_that_stalls(sign: dict[str, 
     assert told(neighbour(speed=STARVING)) == []
     assert told(neighbour(speed=STARVING, **sign)) == [("processors_starved", "n2")]
     others = tuple(attrs.evolve(other, **sign) for other in WELL.peers)
-    assert told(found(speed=STARVING, neighbours=others)) == [("processors_starved", "n1")]
+    assert told(found(speed=STARVING, peers=others)) == [("processors_starved", "n1")]
     assert "firewall" in repr(neighbour(**sign))
 
 
@@ -116,19 +114,19 @@ def test_a_starved_node_that_cannot_join_or_reach_a_quorum_blames_no_firewall() 
     joining = found(speed=STARVING, joined=False, unreached_by=("n2",))
     assert told(joining) == [("processors_starved", "n1"), ("not_joined", "n1")]
     others = tuple(attrs.evolve(other, tcp_blocked=True) for other in WELL.peers)
-    alone = found(speed=STARVING, neighbours=others, alive=1, silent=("n2", "n3"))
+    alone = found(speed=STARVING, peers=others, alive=1, silent=("n2", "n3"))
     assert told(alone) == [("quorum_lost", "n1"), ("processors_starved", "n1")]
 
 
 def test_a_member_that_takes_connections_has_no_closed_port() -> None:
-    assert told(neighbour(tcp_blocked=True, takes_connections=True)) == [("node_slow", "n2")]
+    assert told(neighbour(tcp_blocked=True, accepts_connections=True)) == [("node_slow", "n2")]
 
 
 def test_slow_member_is_reported_down_when_dead_but_not_when_paused() -> None:
     short = {"silent": ("n2",), "partitions": Partitions(10, 54)}
     for away_s, first in ((3.0, "node_slow"), (30.0, "node_away")):
         gone = PeerSnapshot(name="n2", liveness="dead", downtime_s=away_s, speed=PAUSED)
-        codes = {code for code, _ in told(found(neighbours=(gone,), **short))}
+        codes = {code for code, _ in told(found(peers=(gone,), **short))}
         assert codes == {first, "copies_missing"}
 
 
@@ -139,4 +137,4 @@ def test_slow_member_is_reported_down_when_dead_but_not_when_paused() -> None:
 def test_a_slow_network_names_the_node_behind_it(trips: tuple[float, ...], slow: list[str]) -> None:
     pairs = zip(WELL.peers, trips, strict=True)
     others = tuple(attrs.evolve(other, round_trip_s=seconds) for other, seconds in pairs)
-    assert [about for _, about in told(found(neighbours=others))] == slow
+    assert [about for _, about in told(found(peers=others))] == slow

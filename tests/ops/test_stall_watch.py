@@ -49,7 +49,7 @@ def test_a_task_that_fails_hangs_or_handles_its_errors_is_stalled() -> None:
     for task, why in (
         (WatchedTask(fail), "It burns."),
         (WatchedTask(hang), ""),
-        (WatchedTask(rest, why_failing=lambda: "No room."), "No room."),
+        (WatchedTask(rest, failure_reason=lambda: "No room."), "No room."),
     ):
         assert task.stalled_after(STALLED_S) == {}
         assert task.stalled_after(2 * CHECK_INTERVAL_S) == {"work": why}

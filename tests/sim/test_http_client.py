@@ -125,7 +125,7 @@ def test_a_request_lost_on_a_reused_connection_is_marked_as_stale() -> None:
     server = Server(HELLO, HELLO)
     assert server.ask().status == 200
     for end in list(server.machine.endpoints):
-        end.vanish()
+        end.discard()
     answer = server.ask()
     assert (answer.failed, answer.sent, answer.stale) == ("lost", True, True)
     assert server.ask().status == 200

@@ -46,9 +46,9 @@ def test_a_join_to_a_large_cluster_settles_soon_and_with_few_messages(
     told: list[NodeInfo] = []
     hello = RemoteReplica.hello
 
-    async def counted(self: RemoteReplica, timeout: float, *, asker: str = "") -> NodeInfo:
-        asked[asker] += 1
-        told.append(await hello(self, timeout, asker=asker))
+    async def counted(self: RemoteReplica, timeout: float, *, requester: str = "") -> NodeInfo:
+        asked[requester] += 1
+        told.append(await hello(self, timeout, requester=requester))
         return told[-1]
 
     monkeypatch.setattr(RemoteReplica, "hello", counted)
@@ -58,6 +58,6 @@ def test_a_join_to_a_large_cluster_settles_soon_and_with_few_messages(
     until_settled(world, MEMBERS + 1, 10)
     assert MEMBERS <= asked[joiner] <= 2 * MEMBERS
     assert sum(asked.values()) <= 5 * MEMBERS
-    assert max(len(said.actors) + len(said.seen) for said in told) <= 2, "of the asker alone"
+    assert max(len(said.actors) + len(said.seen) for said in told) <= 2, "of the requester alone"
     node = world.node("n1")
-    assert len(node.identity.info().actors) == MEMBERS, "with no asker: of all"
+    assert len(node.identity.info().actors) == MEMBERS, "with no requester: of all"

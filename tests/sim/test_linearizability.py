@@ -96,8 +96,8 @@ def history(rng, count, lost, length):
 
 def has_order(calls):
     """Try every order of the answered calls together with every choice of the others."""
-    answered = [call for call in calls if call.answer != "unknown"]
-    lost = [attrs.evolve(call, ended=inf) for call in calls if call.answer == "unknown"]
+    answered = [call for call in calls if call.outcome != "unknown"]
+    lost = [attrs.evolve(call, ended_at=inf) for call in calls if call.outcome == "unknown"]
     choices = (some for count in range(len(lost) + 1) for some in combinations(lost, count))
     return any(fits(order) for some in choices for order in permutations([*answered, *some]))
 
@@ -118,7 +118,7 @@ def test_the_search_agrees_with_trying_all_orders():
         rng = Random(seed)
         calls = history(rng, 6, 0.4, 1.5)
         for number in rng.sample(range(6), 2):
-            calls[number] = attrs.evolve(calls[number], needs=rng.choice(calls).leaves)
+            calls[number] = attrs.evolve(calls[number], required_state=rng.choice(calls).new_state)
         verdicts.append(has_order(calls))
         assert (find_contradiction(calls) is None) == verdicts[-1], seed
     assert 100 < sum(verdicts) < 500

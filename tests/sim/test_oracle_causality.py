@@ -72,7 +72,7 @@ def test_a_write_without_context_may_replace_writes_that_began_before_it_ended()
 
 def test_a_write_whose_client_gave_up_may_take_effect_while_it_can_arrive() -> None:
     """Without a context, it may then replace newer versions."""
-    blind = write("b", 0, 1, seen=None, deletes=True, outcome="unknown")
+    blind = write("b", 0, 1, seen=None, is_delete=True, outcome="unknown")
     soon, later = write("c", 1.5, 1.7), write("d", 2.5, 3)
     assert names(causality.required_writes([blind, soon, later])) == ["d"]
     blind.disconnect = Disconnect()
@@ -87,15 +87,15 @@ def test_a_write_whose_client_gave_up_may_take_effect_while_it_can_arrive() -> N
 
 def test_a_delete_without_a_context_means_what_was_acknowledged_before_it() -> None:
     old, late, lost = write("a", 0, 1), write("b", 0, 3), write("c", 0, 1, outcome="unknown")
-    delete = write("d", 2, 4, seen=None, deletes=True)
+    delete = write("d", 2, 4, seen=None, is_delete=True)
     assert causality.deleted_writes([old, late, lost, delete]) == {"a": delete}
-    assert not causality.deleted_writes([old, write("d", 2, 4, seen=(), deletes=True)])
+    assert not causality.deleted_writes([old, write("d", 2, 4, seen=(), is_delete=True)])
     assert not causality.deleted_writes([old, write("d", 2, 4, seen=None)])
 
 
 def test_a_version_that_an_acknowledged_write_had_seen_must_be_gone() -> None:
     """A version is excepted if the write may not have seen all of its dots."""
-    a, b = write("a", 0, 1), write("b", 2, 3, seen=("a",), deletes=True)
+    a, b = write("a", 0, 1), write("b", 2, 3, seen=("a",), is_delete=True)
     assert list(causality.superseded_writes([a, b], never)) == ["a"]
     assert list(causality.superseded_writes([a, b], always)) == []
     b.outcome = "unknown"
@@ -123,7 +123,7 @@ def test_a_read_after_a_write_shows_it_or_its_successor() -> None:
 
 def test_a_key_surely_exists_until_a_delete_may_have_taken_effect() -> None:
     a = write("a", 0, 1)
-    delete = write("d", 2, 3, deletes=True)
+    delete = write("d", 2, 3, is_delete=True)
     assert causality.find_undeleted_write([a], 1.5, 1.8) is a
     assert causality.find_undeleted_write([a], 0.5, 1.8) is None
     assert causality.find_undeleted_write([a, delete], 1.5, 1.8) is a

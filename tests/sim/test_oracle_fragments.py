@@ -28,7 +28,7 @@ def test_a_coded_version_without_fragments(given_up, remaining, is_violation) ->
     registry = Mock(
         mirrors={"n1": DriveMirror({b"row": CODED}), "n2": DriveMirror({b"row": remaining})}
     )
-    registry.is_gone.return_value, registry.locate().bucket.bucket_id = False, b"b"
+    registry.is_bucket_deleted.return_value, registry.locate().bucket.bucket_id = False, b"b"
     checks = FragmentChecks(registry, min_parity={b"b": 1}, abandoned_members=given_up)
     checks.handle_commit("n1", registry.mirrors["n1"], {"records": {b"row": (None, b"")}})
-    assert registry.broken.called == is_violation
+    assert registry.record_violation.called == is_violation

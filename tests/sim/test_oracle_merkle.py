@@ -32,7 +32,7 @@ class Compared(Changing):
             self.trees[name].is_started, self.trees[name]._cursor = True, None
             host.node.merkle_index = self.trees[name]
             host.machine = SimpleNamespace(paused=False, event_cost_s=0.0)
-            host.drive = SimpleNamespace(stalled=False, slow=1.0, view=partial(self.disk, name))
+            host.drive = SimpleNamespace(stalled=False, slowdown=1.0, view=partial(self.disk, name))
             host.start_count = 1
         self.checks = MerkleTreeChecks(self.rings)
 

@@ -28,7 +28,7 @@ class Run(Drives):
             is_all_up=lambda entry: False,
             is_recovered=lambda: False,
             is_outdated=lambda name, change: True,
-            serves=lambda name, since: True,
+            is_member_since=lambda name, since: True,
         )
         self.live = OperationChecks(self.history, self.registry, self.tally, self.nodes, 5)
 
@@ -70,7 +70,7 @@ def test_a_write_whose_answer_came_after_its_replacement_is_not_judged() -> None
     draft = run.write("w9")
     run.history.by_etag[draft.etag] = write
     run.keep("n1", put(Record(), draft))
-    run.did("w2", 2, 3, seen=("w1",), deletes=True)
+    run.did("w2", 2, 3, seen=("w1",), is_delete=True)
     run.live.on_write(write)
     assert run.broken() == []
 
@@ -191,7 +191,7 @@ def test_a_strict_listing_shows_a_folder_exactly_while_it_has_a_file() -> None:
     assert broken_by(begun=2) == ["I9"]
     assert broken_by("k", "k", begun=2) == ["I12"]
     assert broken_by("k", "ok", begun=2) == ["I2"]
-    run.did("d1", 4, 5, deletes=True, seen=frozenset({"w1"}))
+    run.did("d1", 4, 5, is_delete=True, seen=frozenset({"w1"}))
     assert broken_by("k", begun=4.5) == broken_by(begun=6) == []
     assert broken_by("k", begun=6) == ["I9"]
 
@@ -200,7 +200,7 @@ def test_only_a_file_whose_record_was_damaged_may_be_listed_as_unreadable() -> N
     """Invariants I2 and I9. The same goes for its folder."""
     run = Run()
     run.did("w1", 0, 1)
-    run.did("d1", 4, 5, deletes=True, seen=frozenset({"w1"}))
+    run.did("d1", 4, 5, is_delete=True, seen=frozenset({"w1"}))
     listings = (
         listing(("k", ""), begun=6),
         Listing("strict", "n2", 6, 7, (), None, None, "k", ("k",)),

@@ -71,7 +71,7 @@ def test_a_deleted_version_that_is_shown_is_a_violation() -> None:
     """Invariant I3."""
     run = Run()
     run.did("w1", 0, 1)
-    run.did("d", 2, 3, seen=("w1",), deletes=True)
+    run.did("d", 2, 3, seen=("w1",), is_delete=True)
     assert judge(run, "") == []
     assert judge(run, "w1") == ["I3"]
 
@@ -82,7 +82,7 @@ def test_a_lost_disk_excuses_only_deletes_that_no_other_disk_knew() -> None:
     draft = run.write("w9")
     run.history.by_etag[draft.etag] = write
     run.keep("n1", put(Record(), draft))
-    run.did("d", 2, 3, seen=("w1",), deletes=True)
+    run.did("d", 2, 3, seen=("w1",), is_delete=True)
     assert judge(run, "w1") == ["I3"]
     run.registry.losses.lost_contexts[run.row()] = [{"n2": 4}]
     assert judge(run, "w1") == ["I3"]
@@ -101,7 +101,7 @@ def test_a_delete_is_lost_with_the_only_disk_that_knew_it(end: str, also: bool) 
     stored = put(Record(), draft)
     for name in ("n1", "n2"):
         run.keep(name, stored)
-    run.did("d", 2, 3, seen=("w1",), deletes=True, w=1)
+    run.did("d", 2, 3, seen=("w1",), is_delete=True, w=1)
     deleted = Record(stored.context)
     run.keep("n1", deleted)
     run.watch("n3")
@@ -122,7 +122,7 @@ def test_a_file_that_was_created_again_after_a_delete_must_be_shown() -> None:
     """Invariants I4 and I1."""
     run = Run()
     run.did("w1", 0, 1)
-    run.did("d", 2, 3, seen=("w1",), deletes=True)
+    run.did("d", 2, 3, seen=("w1",), is_delete=True)
     run.did("w2", 4, 5)
     assert judge(run, "w2") == []
     assert judge(run, "") == ["I22", "I1", "I4"]
@@ -176,19 +176,19 @@ def test_version_revived_by_a_restored_disk_is_excused_in_lww_buckets() -> None:
 
 
 class StubNode:
-    """A world with one host, as far as `_check_chunks_freed`, `_timers` and `_check_totals` need it."""
+    """A world with one host, as far as the checks of chunks, timers and totals need it."""
 
     def __init__(self) -> None:
         self.chunks: dict[bytes, float] = {}
         self.pending_calls: list[str] = []
         self.meta: dict[bytes, bytes] = {}
-        self.starts = 1
-        self.uses = ChunkPins()
+        self.start_count = 1
+        self.pins = ChunkPins()
         self.drive = self.reactor = self.machine = self.schedule = self.node = self.records = self
         self.kernel = self.background = self.runner = self
         self.state = "idle"
         self.hosts = {"n1": self, "n2": self}
-        self.ends: list[int] = []
+        self.endpoints: list[int] = []
         self.now = 0.0
 
     def status(self, task: str) -> StubNode:
@@ -208,7 +208,7 @@ class StubNode:
         at = self.chunks.get(digest)
         return None if at is None else at + START_S
 
-    def pending(self, reactor: object) -> list[str]:
+    def pending_names(self, reactor: object) -> list[str]:
         return self.pending_calls
 
 
@@ -237,7 +237,7 @@ def test_a_chunk_of_a_running_download_may_stay() -> None:
     checks, there = at_rest(run)
     run.registry.mirrors["n1"].unreferenced_at[b"chunk"] = 10.0
     there.chunks[b"chunk"] = 9.0
-    there.uses.renew_reader("reader", [b"chunk"], 300.0)
+    there.pins.renew_reader("reader", [b"chunk"], 300.0)
     checks._check_chunks_freed("n1")
     assert run.broken() == []
     assert run.live.exemptions == {"chunks of a download": 1}
@@ -252,9 +252,9 @@ def test_the_checks_wait_for_a_chunk_only_while_its_node_cannot_know_that_it_is_
     there.chunks[b"chunk"] = 9.0
     assert checks.is_freeing_chunks()
     there.state = "idle"
-    there.uses.add_upload(b"chunk", b"of a client")
+    there.pins.add_upload(b"chunk", b"of a client")
     assert not checks.is_freeing_chunks()
-    there.uses.add_upload(b"chunk")
+    there.pins.add_upload(b"chunk")
     assert checks.is_freeing_chunks()
 
 
@@ -269,7 +269,7 @@ def test_a_chunk_of_a_corrupt_record_may_stay_until_the_next_start() -> None:
     checks._check_chunks_freed("n1")
     assert run.broken() == []
     assert run.live.exemptions == {"chunks after damage": 1}
-    there.starts = 2
+    there.start_count = 2
     there.meta[actor_epochs.RECOUNT_REQUEST] = b""  # The record was still corrupt at that start.
     checks._check_chunks_freed("n1")
     assert run.broken() == []
@@ -296,12 +296,12 @@ def test_quiescent_node_has_few_pending_timers() -> None:
     """Invariant I18. One timer for each connection is allowed, and a few more."""
     run = Run()
     checks, there = at_rest(run)
-    there.ends = [1, 2]
+    there.endpoints = [1, 2]
     there.pending_calls = ["late"] * (TIMERS_MAX + 2)
-    checks._timers("n1")
+    checks._check_timers("n1")
     assert run.broken() == []
     there.pending_calls.append("late")
-    checks._timers("n1")
+    checks._check_timers("n1")
     assert run.broken() == ["I18"]
 
 
@@ -309,9 +309,8 @@ def test_a_wrong_number_of_keys_is_a_violation() -> None:
     """Invariant I12."""
     run = Run()
     checks, there = at_rest(run)
-    there.meta[actor_epochs.RECOUNT_REQUEST] = (
-        b""  # The node's own doubt is no excuse without damage.
-    )
+    # The node's own doubt is no excuse without damage.
+    there.meta[actor_epochs.RECOUNT_REQUEST] = b""
     first = put(Record(), run.write("w1"))
     run.keep("n1", first)
     listing = ListingChecks(checks)
@@ -332,7 +331,7 @@ class Reported(ListingChecks):
         checks, there = at_rest(run)
         super().__init__(checks)
         self.counts, self.waited = list(counts), 0.0
-        there.running, there.run_for, there.answer = lambda: ["n1"], self._wait, self._answer
+        there.running, there.run_for, there.send_and_wait = lambda: ["n1"], self._wait, self._answer
 
     def _wait(self, seconds: float) -> None:
         self.waited += seconds
@@ -361,5 +360,5 @@ def test_two_writes_without_a_context_do_not_excuse_each_other() -> None:
     run.did("w2", 1, 3, seen=None)
     assert judge(run, "w1") == judge(run, "w2") == []
     assert judge(run, "") == ["I22"]
-    run.did("d", 2.5, 4, seen=None, deletes=True)
+    run.did("d", 2.5, 4, seen=None, is_delete=True)
     assert judge(run, "") == []

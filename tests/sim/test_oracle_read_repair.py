@@ -41,7 +41,7 @@ class Asking(StubNode):
     def running(self) -> list[str]:
         return ["n1", "n2", "n3"]
 
-    def present(self) -> list[str]:
+    def present_nodes(self) -> list[str]:
         return ["n1", "n2"]
 
     def wait(self, done: Deferred[Any]) -> Any:
@@ -51,7 +51,7 @@ class Asking(StubNode):
         while self.later:
             self.later.pop()()
 
-    def ask(self, node: str, request: bytes) -> Deferred[Response]:
+    def send(self, node: str, request: bytes) -> Deferred[Response]:
         line = request.split(b" HTTP")[0].decode()
         self.asked.append(f"{node} {line}")
         if line.startswith("POST"):

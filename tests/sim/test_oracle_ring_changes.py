@@ -44,7 +44,7 @@ class Changing(Run):
             view.is_suspected = lambda name: False
             view.layouts = SimpleNamespace(acked_version=4, synced=0)
             view.joined = True
-        whole = {n: SimpleNamespace(refilling=False) for n in self.names}
+        whole = {n: SimpleNamespace(is_refilling=False) for n in self.names}
         nodes = {n: SimpleNamespace(view=views[n], node_state=whole[n]) for n in self.names}
         self.identities = whole
         self.views = views
@@ -52,8 +52,8 @@ class Changing(Run):
             names=self.names,
             hosts={n: SimpleNamespace(node=nodes[n], config=config, drive=SimpleNamespace(**WORKS))
                    for n in self.names},
-            absent={}, since={}, members=(),
-            disks={n: SimpleNamespace(listed=()) for n in self.names},
+            absent={}, member_since={}, members=(),
+            disks={n: SimpleNamespace(entries=()) for n in self.names},
             schedule=SimpleNamespace(now=-100.0),
             trace=SimpleNamespace(add=lambda *told: None),
         )  # fmt: skip
@@ -251,7 +251,7 @@ def test_a_node_that_was_down_must_have_everything_once_it_has_recovered() -> No
         run.rings.transfer_checks.check_read_switch(COMING, {"n4"})
         run.adopt(GOING, "n1", "n2", "n3")
         before = len(run.broken())
-        run.identities["n4"].refilling = then == "refill"
+        run.identities["n4"].is_refilling = then == "refill"
         if then == "has":
             run.put("n4")
         if then == "wiped":

@@ -84,13 +84,13 @@ def test_an_operation_only_waits_for_one_of_the_same_client() -> None:
 class Rest:
     """A fake of `QuiescentChecks` with drives, a history, and reads that show `shown`."""
 
-    live: Any
+    live_checks: Any
     shown: str = ""
     clients: None = None
 
     @property
     def registry(self) -> Any:
-        return self.live.registry
+        return self.live_checks.registry
 
     @property
     def world(self) -> Any:
@@ -99,7 +99,7 @@ class Rest:
     def running(self) -> list[str]:
         return ["n1", "n2"]
 
-    def reads(self, work: list[tuple[str, tuple[str, str], int]]) -> list[ObservedRead]:
+    def run_reads(self, work: list[tuple[str, tuple[str, str], int]]) -> list[ObservedRead]:
         shown = frozenset(self.shown.split())
         return [ObservedRead(*place, 0, node, 90, 91, shown, r=r) for node, place, r in work]
 

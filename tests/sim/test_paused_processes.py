@@ -68,7 +68,7 @@ def test_kernel_of_a_paused_process_takes_one_window_and_then_stops_the_sender()
     for _ in range(10):
         near.transport.write(b"x" * 100_000)
         b.world.run_for(0.1)
-    assert far.transport.unread == WINDOW_BYTES
+    assert far.transport.unread_bytes == WINDOW_BYTES
     machine(b, "n2").resume()
     b.world.run_for(5.0)
     assert far.got == b"x" * 1_000_000

@@ -122,7 +122,7 @@ def test_new_owner_gets_last_writes_of_a_member_stuck_on_the_old_layout(source_i
         world.schedule.callLater(2.5, setattr, world.hosts[source].drive, "stalled", False)
     else:
         world.node(source).view.poll_member = lambda name: None
-        world.schedule.callLater(2.5, delattr, world.node(source).view, "ask_again")
+        world.schedule.callLater(2.5, delattr, world.node(source).view, "poll_member")
     stored, end = [], world.schedule.now + 20.0
     while world.node(new).view.layout.stage == "coming" and world.schedule.now < end:
         key = str(world.schedule.now)

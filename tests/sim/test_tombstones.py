@@ -102,20 +102,22 @@ def eavesdrop(world: World, name: str, sent: list[tuple[str, bytes]]) -> None:
     for known in world.node(name).view.peers.by_name.values():
         link = known.replica._link
 
-        def ask(method, path, body=b"", *more, to=known.member.name, onwards=link.send, **options):
+        def ask(
+            method, path, body=b"", *more, to=known.member.name, onwards=link.request, **options
+        ):
             if path == "/peer/ops" and any(
                 isinstance(o, peer_messages.Merge) for o in decode_ops(body)
             ):
                 sent.append((to, body))
             return onwards(method, path, body, *more, **options)
 
-        link.send = ask
+        link.request = ask
 
 
 def send(world: World, name: str, to: str, body: bytes) -> None:
     """Deliver a batch a second time."""
     link = world.node(name).view.replica(to)._link
-    finish(world, type(link).ask(link, "POST", "/peer/ops", body, 5.0))
+    finish(world, type(link).request(link, "POST", "/peer/ops", body, 5.0))
 
 
 def reaped(world: World, key: str) -> list[tuple[str, bytes]]:

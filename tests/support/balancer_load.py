@@ -96,7 +96,7 @@ class Load:
     async def _ask(
         self, method: str, path: str, body: bytes | None = None, kind: str = "text/plain"
     ) -> Answer:
-        """Send and record a request. Raise `ResponseTimeout` if it fails."""
+        """Send and record a request. Raise `NoAnswer` if it fails."""
         exchange = Exchange(f"{method} {path}", len(body or b""), reactor.seconds())
         try:
             answer = await self.cluster.ask(

@@ -375,7 +375,7 @@ class TestNode(OpenNode):
     def build(self, make_cluster: Any = None) -> None:
         super().build(partial(LinkedCluster, self))
         if self.cluster.gossips and self._speaks is not None:
-            self.view.handshakes._mine = self.with_release(self.identity.info())
+            self.view.handshakes._local_info = self.with_release(self.identity.info())
         tasks, parts = self.background, self.kernel.replica
         self.hinted_handoff, self.cleanup = tasks.hinted_handoff, tasks.cleanup
         self.disk_recovery, self.transfer = tasks.disk_recovery, tasks.transfer

@@ -38,7 +38,7 @@ def build_records(
     defaults: dict[str, Any] = {
         "committer": committer,
         "preloader": preloader(run_inline),
-        "observe": lambda stamp: None,
+        "observe_stamp": lambda stamp: None,
         "merkle_index": MerkleIndex(8, lambda bucket_id: 3),
         "buckets": buckets_with_siblings(engine, committer),
     }
@@ -122,7 +122,7 @@ class Disk:
         self.records = build_records(
             self.engine,
             self.chunks,
-            observe=self.seen.append,
+            observe_stamp=self.seen.append,
             merkle_index=merkle_index or MerkleIndex(8, lambda bucket_id: 3),
         )
 

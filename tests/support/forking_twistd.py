@@ -31,7 +31,10 @@ def preload() -> None:
     import_module("dynamo.tap")
     import_module("dynamo.node")
     for name in sys.modules.keys() & CONSOLE_MODULES:
-        sys.modules[name].load_files()
+        console = sys.modules[name]
+        # Older releases call it `load_files`.
+        build_responses = getattr(console, "build_responses", None) or console.load_files
+        build_responses()
     list(getPlugins(IServiceMaker))
     # Klein has installed a reactor. The forks must not share its epoll descriptor.
     sys.modules.pop("twisted.internet.reactor", None)

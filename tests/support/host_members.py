@@ -17,7 +17,7 @@ from dynamo.kernel.ring.ring import RingMember
 FIRST = RingMember("n1")
 SMALL, LARGE = HostDisk(1, 10, 1), HostDisk(2, 40, 2)
 LAYOUT = Layout(1, 1, (FIRST, RingMember("n1/2", "", 1, 10, 1), RingMember("n1/3", "", 1, 40, 2)))
-"""A ring with the disks `SMALL_SIZES` and `LARGE_SIZES`."""
+"""A ring with the disks `SMALL` and `LARGE`."""
 
 
 def host_members(

@@ -190,7 +190,7 @@ class Client:
         headers: Mapping[str, str] | None = None,
         seconds: float = ASK_S,
     ) -> Answer:
-        """Send a request and return the answer. Raises `ResponseTimeout` if there is none."""
+        """Send a request and return the answer. Raises `NoAnswer` if there is none."""
         exchange = Deferred.fromCoroutine(self._exchange(method, url, body, headers or {}))
         try:
             return await exchange.addTimeout(seconds, reactor)

@@ -20,7 +20,7 @@ from tests.support.cluster_node import TestNode
 
 def changes(node: TestNode, copies: int = 1) -> RingChanges:
     """Return the ring changes that an operator can ask this node for. `copies` is N."""
-    return RingChanges(node.view.layouts, node.view, Mock(copies_wanted=lambda default: copies))
+    return RingChanges(node.view.layouts, node.view, Mock(max_copies=lambda default: copies))
 
 
 class Asked:

@@ -68,7 +68,7 @@ class ServedCluster(Cluster):
             ready = self._sockets.select(STEP_S)
             with self:
                 for key, _ in ready:
-                    self._accept() if key.data is None else key.data.forward()
+                    self._accept() if key.data is None else key.data.pass_on()
                 now = time.monotonic()
                 self.run(min(now - before, 10 * STEP_S))
                 before = now
@@ -97,7 +97,7 @@ class _Relay(Protocol, ClientFactory):
     def connectionMade(self) -> None:
         self._sockets.register(self._real, selectors.EVENT_READ, self)
 
-    def forward(self) -> None:
+    def pass_on(self) -> None:
         """Send the node what the browser has sent."""
         data = b""
         with suppress(OSError):

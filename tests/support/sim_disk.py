@@ -71,7 +71,7 @@ class WaitingEngine:
     def touch_index(self, table: str, start: bytes, count: int) -> TouchedPages:
         return self.disk.engine.touch_index(table, start, count)
 
-    def begin_read(self, table: str, key: bytes) -> int:
+    def prefetch_value(self, table: str, key: bytes) -> int:
         return self.disk.engine.prefetch_value(table, key)
 
     def poll_prefetch(self, number: int) -> bool:
@@ -83,7 +83,7 @@ class WaitingEngine:
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:
         return self.disk.engine.has_loaded(table, key, size)
 
-    def pages(self, table: str) -> int:
+    def count_pages(self, table: str) -> int:
         return self.disk.engine.count_pages(table)
 
     def measure_pages(self, table: str, start: bytes, count: int) -> PageRun:
@@ -92,7 +92,7 @@ class WaitingEngine:
     def commit(self, jobs: Sequence[Job]) -> list[Any]:
         return wait(self.clock, self.disk.run(lambda: self.disk.engine.commit(jobs)))
 
-    def number(self) -> int:
+    def commit_number(self) -> int:
         return self.disk.engine.commit_number()
 
     def bytes_used(self) -> int:

@@ -62,7 +62,7 @@ class Site(S3Cluster):
         self.restart()
         return snapshot
 
-    def restored_writes(self, snapshot):
+    def put_back(self, snapshot):
         """Start the first node from a snapshot, after a moment."""
         self.cluster.nodes[self.names[0]].kill()
         self.cluster.pass_time(1.5)
