@@ -31,13 +31,13 @@ class Waiter:
 
     def __init__(self, server):
         self.server = server
-        self.begun = server.clock.now
+        self.queued_at = server.clock.now
 
     @property
     def is_disconnected(self):
-        return self.server.clock.now - self.begun > self.server.client_timeout_s
+        return self.server.clock.now - self.queued_at > self.server.client_timeout_s
 
-    def has_client_left(self):
+    def check_client_left(self):
         return self.is_disconnected
 
     def header(self, name):
@@ -45,7 +45,7 @@ class Waiter:
 
     def respond_with_result(self, answer):
         assert answer.status == 503
-        self.server.waits_of_refused.append(self.server.clock.now - self.begun)
+        self.server.waits_of_refused.append(self.server.clock.now - self.queued_at)
 
 
 class Server:

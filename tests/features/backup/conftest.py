@@ -48,7 +48,7 @@ class Operator(Session):
 
         super().__init__(Timing(wall, lambda seconds: None, wall))
 
-    def client(self, answer_s: float = 0.0) -> NodeClient:
+    def client(self, read_timeout_s: float = 0.0) -> NodeClient:
         return _Line(self)
 
     def send(self, method: str, path: str, body: bytes, headers: dict[str, str]) -> Answer:

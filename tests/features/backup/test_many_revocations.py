@@ -84,7 +84,7 @@ def test_a_key_that_is_revoked_between_two_responses_is_recorded(aged) -> None:
 
 
 def test_an_earlier_release_of_the_command_gets_all_revocations_at_once(aged) -> None:
-    response = aged.client().ask("GET", "/v1/backup/catalog")
+    response = aged.client().request("GET", "/v1/backup/catalog")
     catalog = msgspec.msgpack.decode(response.body, type=Catalog)
     assert not catalog.segments
     assert sum(entry.is_deleted for entry in catalog.permissions.entries) == 2 * JOBS

@@ -172,21 +172,24 @@ class Stage:
     def _write(self, at, request, wait):
         name, more, is_first = request.name, {}, request.name not in self._requests
         if is_first:
-            self._requests[name] = attrs.evolve(request, begun=self.cluster.schedule.now)
-        elif request.needs is None:  # Each try of a plain write is a request of its own.
-            earlier = attrs.evolve(self._calls[name], ended=inf, answer="unknown")
+            self._requests[name] = attrs.evolve(request, started_at=self.cluster.schedule.now)
+        elif request.required_state is None:
+            # Each try of a plain write is a request of its own.
+            earlier = attrs.evolve(self._calls[name], ended_at=inf, outcome="unknown")
             self._calls[f"{name}, try {len(self._calls)}"] = earlier
-        if request.needs is not None:
-            etag = f'"{etag_of(request.needs.encode())}"'
-            more["condition"] = build_condition(*((etag, None) if request.needs else (None, "*")))
-        if request.needs is not None or name in self._repeatable:
+        if request.required_state is not None:
+            etag = f'"{etag_of(request.required_state.encode())}"'
+            more["condition"] = build_condition(
+                *((etag, None) if request.required_state else (None, "*"))
+            )
+        if request.required_state is not None or name in self._repeatable:
             write = name.encode().ljust(IDEMPOTENT_ID_BYTES)
             more["attempt"] = Attempt(write, first=is_first, is_retry=not is_first)
-        if request.leaves:
+        if request.new_state:
             work = self.cluster.put_later(self.names[at], self.key, name.encode(), **more)
         else:
             work = self.node(at).coordinator.delete("b", self.key, options=RequestOptions(), **more)
-        self._calls[name] = attrs.evolve(self._requests[name], ended=inf, answer="unknown")
+        self._calls[name] = attrs.evolve(self._requests[name], ended_at=inf, outcome="unknown")
         self._statuses[name] = None
         self.cluster.begin(self._await_answer(self._calls[name], work))
         if wait:
@@ -195,16 +198,16 @@ class Stage:
     async def _await_answer(self, call, work):
         try:
             await work
-            status, told = 200, {"answer": "done"}
+            status, told = 200, {"outcome": "done"}
         except PreconditionFailed:
-            status, told = 412, {"answer": "differs"}
+            status, told = 412, {"outcome": "differs"}
         except NoSuchFile:
-            status, told = 404, {"answer": "done", "needs": ABSENT, "leaves": None}
+            status, told = 404, {"outcome": "done", "required_state": ABSENT, "new_state": None}
         except DynamoError:
             status, told = 503, {}
         if self._calls[call.name] is call:  # The client waits only for its last try.
             self._statuses[call.name] = status
-            self._calls[call.name] = attrs.evolve(call, ended=self.cluster.schedule.now, **told)
+            self._calls[call.name] = attrs.evolve(call, ended_at=self.cluster.schedule.now, **told)
 
     def read(self, at):
         """Begin a read. Its answer gets the name "read 1", "read 2" and so on."""

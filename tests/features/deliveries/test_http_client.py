@@ -94,7 +94,7 @@ def test_unresponsive_target_times_out(scene: Scene, first, again, every_s, why)
 def test_endless_body_is_truncated_and_its_status_is_used(scene: Scene, piece, every_s) -> None:
     sent = scene.answer_with(OK + b"Content-Length: 5000000000\r\n\r\n", piece, every_s)
     answer = scene.ask()
-    assert (answer.status, answer.is_cut) == (200, True)
+    assert (answer.status, answer.is_truncated) == (200, True)
     scene.time.until(lambda: not scene.receiver.open, "the connection is closed", 2)
     assert len(answer.body) <= RESPONSE_BYTES_MAX
     assert sum(sent) < 4 * RESPONSE_BYTES_MAX
@@ -140,8 +140,13 @@ def test_gzip_cookies_and_redirects_are_left_alone(scene: Scene) -> None:
     head = b"HTTP/1.1 307 X\r\nLocation: /other\r\nSet-Cookie: a=\xff\r\nContent-Encoding: gzip"
     scene.answer_with(b"%b\r\nContent-Length: %d\r\n\r\n%b" % (head, len(packed), packed))
     for _ in range(2):
-        status, headers, body, is_cut = scene.ask(b"GET", b"")
-        assert (status, headers[b"content-encoding"], body, is_cut) == (307, b"gzip", packed, False)
+        status, headers, body, is_truncated = scene.ask(b"GET", b"")
+        assert (status, headers[b"content-encoding"], body, is_truncated) == (
+            307,
+            b"gzip",
+            packed,
+            False,
+        )
     _, second = scene.receiver.posted
     assert second.headers.keys() == {b"host", b"accept-encoding", b"x-dynamo-delivery"}
     assert second.headers[b"accept-encoding"] == b"identity"

@@ -45,7 +45,10 @@ class Host:
         disks = tuple(HostDisk(index, 5, index) for index in ring)
         status = ProcessStatus(None, True, 7001, frozenset((0, *ring)), disks)
         self.roster.observe(
-            {i: Mock(status=status, left=None, is_still=i in self.still) for i in (0, *running)}
+            {
+                i: Mock(status=status, left_report=None, is_stalled=i in self.still)
+                for i in (0, *running)
+            }
         )
         self._clock.pump([1] * (UNRESPONSIVE_POLLS + 2))
 
@@ -120,9 +123,9 @@ def test_a_read_only_disk_is_released_when_it_is_out_of_the_ring(host: Host, mon
 def test_a_disk_that_left_despite_read_errors_is_still_emptied(host: Host) -> None:
     host.set_state("leaves")
     host.run()
-    first = Mock(status=ProcessStatus(None, True, 7001, frozenset((0, 2)), ()), left=None)
+    first = Mock(status=ProcessStatus(None, True, 7001, frozenset((0, 2)), ()), left_report=None)
     for left in (None, Mock()):
-        failing = Mock(status=Mock(why_not_ready=Mock(code="disk_fails")), left=left)
+        failing = Mock(status=Mock(why_not_ready=Mock(code="disk_fails")), left_report=left)
         host.roster.observe({0: first, 1: failing})
         assert 1 in host.roster.desired_processes()
     host.run(ring=(2,), running=(2,))

@@ -422,7 +422,7 @@ def test_a_file_that_cannot_be_read_does_not_keep_the_others_from_expiring() -> 
             raise QuorumNotMet("read", 1, 2)
 
         async def abort_upload(
-            self, bucket: str, key: str, upload_id: str, begun_ms: int
+            self, bucket: str, key: str, upload_id: str, initiated_ms: int
         ) -> None: ...
 
     task._expiry = Unreadable()

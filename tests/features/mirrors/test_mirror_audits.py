@@ -27,7 +27,7 @@ pytestmark = pytest.mark.long
 @pytest.fixture
 def small_pages(monkeypatch):
     for module in (listing, paired_listing):
-        monkeypatch.setattr(module, "PAGE", 2)
+        monkeypatch.setattr(module, "PAGE_SIZE", 2)
 
 
 @pytest.fixture

@@ -135,7 +135,7 @@ def test_a_member_stays_evicted_until_it_rejoins_or_is_removed():
     done = pending.switch_reads().finish()
     assert pending.removed == ("n4",)
     assert done.is_evicted("n4")
-    assert not done.knows("n4")
+    assert not done.has_member("n4")
     for layout in (pending, done):
         assert not layout.change(with_host_members(layout.next_members, start.members[-1])).evicted
         final = layout.remove_hosts(["n4"])

@@ -55,7 +55,7 @@ class Store(ServedCluster):
         with self:
             for chunks in map(self.chunks, names):
                 for digest in list(chunks.live):
-                    chunks.rot(digest, b"bit rot")
+                    chunks.corrupt(digest, b"bit rot")
 
     def scrub(self, *arguments):
         result = self.dynamo("scrub", "--json", *arguments)
@@ -67,7 +67,7 @@ def store(monkeypatch):
     # The nodes' own addresses exist only in the simulation.
     monkeypatch.setattr("dynamo.client.session.Session.client_of", lambda self, *_: self.client())
     monkeypatch.setattr(
-        NodeList, "failover_urls", lambda self, silent: list({self.current} - silent)
+        NodeList, "failover_urls", lambda self, silent: list({self.current_url} - silent)
     )
     cluster = Store()
     cluster.open()

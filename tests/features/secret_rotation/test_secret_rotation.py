@@ -46,7 +46,7 @@ class Rotating(Cluster):
         return self.world.node(name).features.secret
 
     def begin(self, *without: str) -> None:
-        finish(self.world, self.part("n2").begin(without))
+        finish(self.world, self.part("n2").start_rotation(without))
 
     def reach(self, step: int) -> None:
         assert self.world.run_until(lambda: self.part("n2").latest.step >= step, 0.01, 60)
@@ -57,7 +57,7 @@ class Rotating(Cluster):
         new = (self.folder / "n2/secrets/cluster").read_text().strip()
         for name in names:
             keys = self.world.node(name).access_setup.keys
-            assert self.part(name).own.current.secrets == (new,) != (OLD,)
+            assert self.part(name).local_secrets.current.secrets == (new,) != (OLD,)
             assert keys.secret_of(self.key.id, 0) == self.key.secret
             assert all(unwrap(each, [new]) for each in keys.sealing._wrapped_keys.values())
         return new
@@ -130,7 +130,7 @@ def test_a_node_that_is_left_out_needs_the_new_secret_by_hand(cluster: Rotating)
     cluster.start("n1")
     cluster.run(10)
     cluster.check_end(*NAMES)
-    assert cluster.part("n1").own.current.for_clients == OLD
+    assert cluster.part("n1").local_secrets.current.for_clients == OLD
 
 
 @pytest.mark.long
@@ -158,9 +158,9 @@ def test_a_node_that_cannot_store_the_secret_holds_the_change_up(cluster: Rotati
 def readable_by(cluster: Rotating, name: str) -> set[str]:
     """Return the secrets that a node has, or could decrypt from its copy of the entry."""
     part = cluster.part(name)
-    change, own = part.latest, part.own.current
+    change, own = part.latest, part.local_secrets.current
     sealed = (change.sealed_new, change.sealed_for_clients, *change.sealed_linked)
-    return {*own.secrets, *own.former, part._delivered, *map(part._unseal, sealed)}
+    return {*own.secrets, *own.former, part._delivered_secret, *map(part._unseal, sealed)}
 
 
 @pytest.mark.parametrize("restarted", ["n1", pytest.param("n2", marks=pytest.mark.long)])
@@ -196,7 +196,7 @@ def test_a_secret_that_a_node_had_before_its_exclusion_is_replaced(
     cluster.begin()
     cluster.reach(step)
     assert cluster.world.run_until(
-        lambda: len(cluster.part("n1").own.current.secrets) == 2, 0.001, 5
+        lambda: len(cluster.part("n1").local_secrets.current.secrets) == 2, 0.001, 5
     )
     exposed = readable_by(cluster, "n1")
     cluster.kill("n1")
@@ -225,7 +225,7 @@ def test_exclusion_is_rejected_while_a_recipient_runs_an_older_release(
 
 @pytest.mark.long
 def test_each_authority_stays_valid_until_it_is_dropped(cluster: Rotating) -> None:
-    secrets, own = [OLD], cluster.part("n3").own
+    secrets, own = [OLD], cluster.part("n3").local_secrets
     for _ in range(2):
         cluster.begin()
         cluster.reach(DROP)
