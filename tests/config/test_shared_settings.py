@@ -11,7 +11,7 @@ from dynamo.kernel.settings import Seconds, Shared
 
 
 class Section(msgspec.Struct):
-    receive_flag: Shared[Seconds] = 1.0
+    marked: Shared[Seconds] = 1.0
     unmarked: Seconds = 1.0
 
 

@@ -121,7 +121,7 @@ def test_the_share_falls_to_the_floor_while_clients_wait(each: int, latency: flo
 @given(st.integers(1, 200), st.floats(0, TARGET))
 @pytest.mark.long
 def test_the_share_recovers_when_clients_no_longer_wait(each: int, latency: float) -> None:
-    """The share grows by at most `SHARE_INCREASE` a second, once the slow requests are forgotten."""
+    """The share grows by at most `SHARE_INCREASE` a second, once slow requests are forgotten."""
     admission = AdmissionControl(TARGET)
     traffic(admission, 0, 10, SLOW)
     shares = [traffic(admission, second, second + 1, latency, each) for second in range(10, 75)]

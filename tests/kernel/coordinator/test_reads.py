@@ -177,7 +177,7 @@ def test_no_timer_is_left_after_a_read_that_fails_early() -> None:
     with pytest.raises(QuorumNotMet):
         cluster.get("n3", "k")
     left = cluster.schedule.pending_names(cluster.nodes["n3"].reactor)
-    assert "Poll._on_timeout" not in left
+    assert "ScatterGather._on_timeout" not in left
 
 
 def test_an_owner_that_is_declared_dead_is_asked_if_no_other_is_left() -> None:

@@ -78,8 +78,8 @@ class Scripted:
     refuses: bool = False
     is_batching: bool = False
 
-    async def hello(self, timeout: float, *, asker: str = "") -> NodeInfo:
-        assert asker == "me"
+    async def hello(self, timeout: float, *, requester: str = "") -> NodeInfo:
+        assert requester == "me"
         if self.refuses:
             raise PeerUnreachable(self.name, "refused", sent=False)
         self.asked.append(Deferred())
@@ -105,7 +105,7 @@ class Scripted:
             peer_messages.BucketsReply(tuple(self.buckets.states[n] for n in names), done)
         )
 
-    def give_up(self) -> None: ...
+    def fail_pending(self) -> None: ...
 
     def says(self, **more: Any) -> None:
         """Answer the last `hello`."""

@@ -34,7 +34,7 @@ def test_a_purged_file_does_not_become_a_sibling_of_its_successor():
 
 def test_a_settled_tombstone_does_not_protect_against_an_old_version():
     old = put(EMPTY, 1, latest=True)
-    assert not may_keep(old, delete(old, 2, latest=True).settled(), latest=True)
+    assert not may_keep(old, delete(old, 2, latest=True).as_settled(), latest=True)
 
 
 def test_a_purged_tombstone_does_not_return():

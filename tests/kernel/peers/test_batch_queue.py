@@ -33,7 +33,7 @@ from dynamo.kernel.wire.peer_messages import BucketRead, BucketsReply, ErrorRepl
 class Peer:
     """A peer that answers only when the test says so.
 
-    `batches` holds the requests sent, `evicted_count` those that the queue cancelled, and `heard` the
+    `batches` holds the requests sent, `broken_off` those that the queue cancelled, and `heard` the
     result of each operation by name.
     """
 

@@ -117,7 +117,7 @@ class SlowReplica:
     def __init__(self) -> None:
         self.held: Deferred[list[Any]] = Deferred()
 
-    def answer(self, ops: list[Any]) -> Deferred[list[Any]]:
+    def handle_batch(self, ops: list[Any]) -> Deferred[list[Any]]:
         return self.held
 
 

@@ -52,7 +52,7 @@ class Local:
     def __init__(self) -> None:
         self.asked: list[Any] = []
 
-    def answer(self, ops: list[Any]) -> list[Any]:
+    def handle_batch(self, ops: list[Any]) -> list[Any]:
         self.asked += ops
         return [control_messages.LayoutReply(NONE)] * len(ops)
 

@@ -98,7 +98,7 @@ def test_a_process_that_was_paused_reads_its_responses_before_it_hedges():
 
 
 def test_the_load_delays_hedges_before_there_are_samples():
-    load = SimpleNamespace(patience_s=lambda: 1.0)
+    load = SimpleNamespace(silence_grace_s=lambda: 1.0)
     assert hedging.HedgeTimer(Schedule(), JITTER_S, Replicas(), load=load).delay_s("a") == 1.0
 
 

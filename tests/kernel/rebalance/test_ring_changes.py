@@ -164,7 +164,7 @@ def late(asked: str, *layouts: Layout) -> Layout:
     """Return the result of a change of `a` that was asked for under the first of these layouts."""
     deciding: Any = Deciding(*layouts)
     members = [SimpleNamespace(name=name, liveness="alive") for name in "abcde"]
-    changing = RingChanges(deciding, Mock(members=lambda: members), Mock(copies_wanted=lambda n: 1))
+    changing = RingChanges(deciding, Mock(members=lambda: members), Mock(max_copies=lambda n: 1))
     work = changing.leave() if asked == "leave" else changing.cancel_leave()
     outcome: list[Any] = []
     Deferred.fromCoroutine(work).addBoth(outcome.append)

@@ -40,7 +40,7 @@ def with_refused_hint(key):
     def refuse(*_, **__):
         return fail(StorageFull("The disk is full."))
 
-    with patch.multiple(RecordStore, store_hint=refuse, store_for_other=refuse):
+    with patch.multiple(RecordStore, store_hint=refuse, store_fallback=refuse):
         cluster.put("n1", key)
         cluster.pass_time(2)
     cluster.heal()

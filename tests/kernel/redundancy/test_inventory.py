@@ -141,7 +141,9 @@ def test_a_start_compares_only_a_sample_if_the_chunks_were_complete(was_complete
     with patch("dynamo.kernel.redundancy.inventory.SAMPLE_CHUNKS", 1):
         while node.background.inventory.unverified_reason():
             cluster.run(node.background.inventory.step())
-    assert (node.background.inventory.last_scan.compared < total) == (was_complete and not is_lost)
+    assert (node.background.inventory.last_scan.chunks_compared < total) == (
+        was_complete and not is_lost
+    )
     while cluster.run(node.background.inventory.step()):
         pass
     assert node.chunks.is_complete() != is_lost

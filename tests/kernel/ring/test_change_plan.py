@@ -186,7 +186,7 @@ def test_the_data_of_a_dead_member_is_copied_from_live_ones() -> None:
     """All live members share this work. A member that leaves while it is up sends its data
     itself."""
     ring = Ring(plain("abcd"), 256, 3)
-    kwargs: dict[str, Any] = {"held": {}, "rates": RATES, "limit": 10**6}
+    kwargs: dict[str, Any] = {"usage": {}, "rates": RATES, "limit": 10**6}
     dead = estimate_change(ring, plain("abc"), alive={"a", "b", "c"}, **kwargs)
     left = estimate_change(ring, plain("abc"), alive=EVERYBODY, **kwargs)
 
@@ -342,7 +342,7 @@ def test_other_changes_are_rejected_only_while_a_ring_is_draining() -> None:
 
 
 def test_a_plan_knows_that_a_dead_member_may_have_the_only_replica() -> None:
-    ring, known = Ring(plain("abcd"), 64, 3), {"alive": set("abc"), "held": {}, "rates": RATES}
+    ring, known = Ring(plain("abcd"), 64, 3), {"alive": set("abc"), "usage": {}, "rates": RATES}
     lowest = [
         estimate_change(ring, plain("abc"), limit=0, min_copies=least, **known).lowest_copies
         for least in (None, 2, 1)

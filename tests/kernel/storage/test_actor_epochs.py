@@ -11,7 +11,7 @@ def signs_as(disk: Disk, actor: str = "me") -> str:
 
 
 def stand_in(disk: Disk, key: bytes, name: str) -> str:
-    made = disk.put(key, draft(name), context={}, owner=False, missed_by=["n2"])
+    made = disk.put(key, draft(name), context={}, is_owner=False, missed_by=["n2"])
     return next(v.id for v in made.versions if v.etag == name)
 
 

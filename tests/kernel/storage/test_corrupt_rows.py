@@ -146,7 +146,7 @@ def test_a_node_coordinates_no_write_to_a_corrupt_record(owner: bool) -> None:
     """It does not know which versions the write would replace. Another owner can coordinate it."""
     disk = Disk()
     reports = heard(disk)
-    disk.put(b"k", draft("1"), owner=owner)
+    disk.put(b"k", draft("1"), is_owner=owner)
     break_record(disk, b"k", "records" if owner else "held")
     before = dict(disk.engine.tables["meta"].values)
     for _ in range(2):
@@ -167,7 +167,7 @@ def test_losing_own_dots_to_corruption_starts_a_new_actor_epoch(table: str, firs
     to have seen one."""
     disk = Disk()
     missed = [] if table == "records" else ["n2"]
-    lost = disk.put(b"k", draft("1"), owner=not missed, missed_by=missed)
+    lost = disk.put(b"k", draft("1"), is_owner=not missed, missed_by=missed)
     break_record(disk, b"k", table)
     if first == "repair":
         judge(disk, b"k")
@@ -179,7 +179,7 @@ def test_losing_own_dots_to_corruption_starts_a_new_actor_epoch(table: str, firs
     assert signs_as(disk) == "me~1~2"
     assert signs_as(Disk(disk)) == "me~1~2"
     mend(disk, b"k", EMPTY)
-    made = disk.put(b"k", draft("3"), context={}, owner=not missed)
+    made = disk.put(b"k", draft("3"), context={}, is_owner=not missed)
     assert "me~1~2.1" in [v.id for v in made.versions]
     assert "me" not in made.context
     assert {v.etag for v in made.merge(lost).versions} >= {"1", "3"}
@@ -190,7 +190,7 @@ def test_dropping_a_corrupt_replica_starts_a_new_actor_epoch() -> None:
     """The copy was intact when it was delivered, and became corrupt before the
     acknowledgement came."""
     disk = Disk()
-    disk.put(b"k", draft("1"), owner=False, missed_by=["n2"])
+    disk.put(b"k", draft("1"), is_owner=False, missed_by=["n2"])
     break_record(disk, b"k", "held")
     disk.drop("n2")
     assert disk.rows("held") == 0
@@ -374,7 +374,7 @@ def test_a_node_with_a_corrupt_identity_does_not_start(fact: bytes) -> None:
     disk = Disk()
     now(identity(disk).save("me", "demo/64"))
     now(identity(disk).save_incarnation(5, 7))
-    disk.put(b"k", draft("1"), owner=False, missed_by=["n2"])
+    disk.put(b"k", draft("1"), is_owner=False, missed_by=["n2"])
     disk.drop("n2")
     again = identity(disk)
     again.load()

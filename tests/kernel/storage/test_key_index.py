@@ -121,7 +121,7 @@ class Counted:
         elif kind == "delete":
             disk.put(key, None)
         elif kind == "stand in":
-            disk.put(key, made, owner=False, missed_by=[target])
+            disk.put(key, made, is_owner=False, missed_by=[target])
         elif kind == "hold":
             disk.hold(target, key, record(str(number), f"a{number}"))
         elif kind == "merge":

@@ -63,7 +63,7 @@ def test_a_write_takes_both_kinds_of_replicas_into_account() -> None:
     """It issues no dot a second time. Without a context it replaces the versions of both kinds."""
     disk = Disk()
     disk.put(b"k", draft("1"), context={})
-    disk.put(b"k", draft("2"), context={}, owner=False, missed_by=["n2"])
+    disk.put(b"k", draft("2"), context={}, is_owner=False, missed_by=["n2"])
     third = disk.put(b"k", draft("3"), context={})
     assert sorted(v.id for v in third.versions) == ["me.1", "me.2", "me.3"]
     last = disk.put(b"k", draft("4"))
@@ -84,7 +84,7 @@ def test_a_new_version_has_a_higher_timestamp_than_those_it_replaces() -> None:
 def test_a_retried_write_makes_no_second_version() -> None:
     """Its hints are stored all the same."""
     disk = Disk()
-    first = disk.put(b"k", draft("1"), owner=False, missed_by=["n2"])
+    first = disk.put(b"k", draft("1"), is_owner=False, missed_by=["n2"])
     again = disk.put(b"k", draft("1"), missed_by=["n3"])
     assert again == first
     assert disk.records.hints.counts == {"n2": 1, "n3": 1}
@@ -222,7 +222,7 @@ def test_a_delete_of_an_unknown_key_stores_no_row_and_no_hint() -> None:
     """This holds for an owner and for a fallback."""
     disk = Disk()
     disk.put(b"k", None, missed_by=["n2"])
-    disk.put(b"k", None, owner=False, missed_by=["n2"])
+    disk.put(b"k", None, is_owner=False, missed_by=["n2"])
     disk.hold("n2", b"k", EMPTY)
     view = disk.engine.view()
     assert [list(view.scan(table, b"")) for table in ("records", "held", "hints")] == [[], [], []]
@@ -439,7 +439,7 @@ def test_stored_counts_equal_a_fresh_count_after_random_work(steps: list[Any]) -
         made = draft(str(number), b"", *chunks)
         if kind in ("put", "stand in"):
             missed = [target] if kind == "stand in" else []
-            new = disk.put(key, made, context={}, owner=not missed, missed_by=missed)
+            new = disk.put(key, made, context={}, is_owner=not missed, missed_by=missed)
             dots += [f"{v.id} of {key!r}" for v in new.versions if v.write == made.write]
         elif kind == "hold":
             disk.hold(target, key, record(str(number), f"a{number}", 1, *chunks))
@@ -482,6 +482,6 @@ def check(disk: Disk) -> None:
 def test_a_delete_of_an_unknown_key_leaves_no_record(owner: bool) -> None:
     """Nothing would ever delete such a record, because there is no copy to hand over."""
     disk = Disk()
-    disk.put(b"k", None, owner=owner, missed_by=[] if owner else ["n2"])
+    disk.put(b"k", None, is_owner=owner, missed_by=[] if owner else ["n2"])
     view = disk.records.engine.view()
     assert [*view.scan("records", b""), *view.scan("held", b"")] == []

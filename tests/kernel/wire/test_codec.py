@@ -315,7 +315,7 @@ def test_an_error_keeps_its_type_and_data_over_the_network(error: Any) -> None:
     assert isinstance(fault, peer_messages.ErrorReply)
     again = error_codec.decode_error("n2", fault)
     assert type(again) is type(error)
-    for name in ("digests", "answered", "needed", "why", "operation", "bucket"):
+    for name in ("digests", "responded", "needed", "reason", "operation", "bucket"):
         assert getattr(again, name, None) == getattr(error, name, None)
 
 

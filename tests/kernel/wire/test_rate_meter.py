@@ -30,8 +30,8 @@ def test_growth_older_than_a_minute_is_forgotten() -> None:
 
 @given(looks, st.floats(0, 200))
 def test_the_rate_is_close_to_the_exact_one(steps: list[tuple[float, int]], later: float) -> None:
-    """Counts less than `SAMPLE_INTERVAL_S` apart are combined. So the result may include the growth of one
-    more such period."""
+    """Counts less than `SAMPLE_INTERVAL_S` apart are combined. So the result may include the
+    growth of one more such period."""
     now, count = 0.0, 0
     rate, kept = RateMeter(0.0, 0), [(0.0, 0)]
     for step, more in steps:
