@@ -200,7 +200,7 @@ class ScriptedView:
         self.protocol = ScriptedVersions()
         self.revision = 0
         self.joined = True
-        self.left: Deferred[None] = Deferred()
+        self.left_ring: Deferred[None] = Deferred()
         self.believed: dict[str, Liveness] = {}
         self.knows_hints = True
         self.reminded: list[str] = []
