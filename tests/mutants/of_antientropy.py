@@ -29,8 +29,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.merkle:TreeShape.differing_nodes",
-                "if self.hash(leaves, level, node) != theirs",
-                "if node % 2 and self.hash(leaves, level, node) != theirs",
+                "if self.hash(leaves, level, node) != peer_hashes",
+                "if node % 2 and self.hash(leaves, level, node) != peer_hashes",
             ),
         ),
     ),
@@ -54,7 +54,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.storage.records.record_store:RecordStore._apply_effects",
-                "if effects.moved:",
+                "if effects.index_changes:",
                 "if False:",
             ),
         ),
@@ -66,8 +66,9 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.repair.partition_sync:PartitionSync._repair_key",
-                "    if not mine.has_same_versions(theirs):\n        await records.load(",
-                "    if False:\n        await records.load(",
+                "    if not local_record.has_same_versions(peer_record):\n"
+                "        await records.preload(",
+                "    if False:\n        await records.preload(",
             ),
         ),
     ),
@@ -102,7 +103,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.repair.corruption_repair:CorruptionRepair._restore_from_owners",
-                "tally = ReadTally(min(len(asked), len(asked) - needed + 2))",
+                "tally = ReadTally(min(len(peers), len(peers) - write_quorum + 2))",
                 "tally = ReadTally(1)",
             ),
         ),
@@ -114,7 +115,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.replica.read_dependencies:ReadDependencies.members_awaited",
-                "if self._has_all:",
+                "if self._has_all_data:",
                 "if True:",
             ),
         ),
@@ -138,12 +139,12 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.repair.tombstone_collector:TombstoneCollector.step",
-                "    names = self.rounds.names()\n",
-                "    names = [n for n in self.rounds.names() if self.view.is_healthy(n)]\n",
+                "    names = self.rounds.participants()\n",
+                "    names = [n for n in self.rounds.participants() if self.view.is_healthy(n)]\n",
             ),
             Edit(
                 "dynamo.kernel.repair.purge_rounds:PurgeRounds.run",
-                "not set(names).issuperset(self.names())",
+                "not set(names).issuperset(self.participants())",
                 "False",
             ),
             MISSED_PURGES_UNNOTICED,
@@ -161,7 +162,7 @@ MUTANTS = (
             ),
             Edit(
                 "dynamo.kernel.membership.admission:PeerAdmission.refusal_reason",
-                "if self.is_foreign(theirs):",
+                "if self.is_foreign(peer_standing):",
                 "if False:",
             ),
         ),

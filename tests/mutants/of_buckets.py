@@ -17,8 +17,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.model.bucket:_bucket_id",
-                'text = f"{generation}:{name}".encode()',
-                "text = name.encode()",
+                'identity = f"{generation}:{name}".encode()',
+                "identity = name.encode()",
             ),
         ),
     ),
@@ -29,9 +29,9 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.buckets.bucket_register:BucketRegister.publish",
-                "    poll = _Poll(self.clock)\n",
-                "    poll = _Poll(self.clock)\n"
-                "    Deferred.fromCoroutine(self._write_majority(bucket, poll, until))\n"
+                "    requests = _BucketRequests(self.clock)\n",
+                "    requests = _BucketRequests(self.clock)\n"
+                "    Deferred.fromCoroutine(self._write_majority(bucket, requests, deadline))\n"
                 "    await self.table.merge([bucket])\n"
                 "    return\n",
             ),
@@ -45,7 +45,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.buckets.bucket_changes:earlier_stamp",
-                "return None if attempt is None else dict(known.changes).get(attempt.write)",
+                "return None if attempt is None else dict(bucket.changes).get(attempt.write)",
                 "return None",
             ),
         ),
@@ -113,12 +113,12 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.replication:ReplicaFanOut.on_response",
-                "if answer.context != context and not _covers(answer.context, context):",
+                "if response.context != context and not _dominates(response.context, context):",
                 "if False:",
             ),
             Edit(
                 "dynamo.kernel.coordinator.buckets.bucket_closing:BucketCloser.require_open",
-                "if view.may_lack_metadata():",
+                "if view.may_have_missed_metadata():",
                 "if view.may_be_stale():",
             ),
         ),
@@ -130,7 +130,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.repair.isolated_files:IsolatedFiles.save",
-                "if not moved.has_history():",
+                "if not new_record.has_history():",
                 "if True:",
             ),
         ),
@@ -139,7 +139,7 @@ MUTANTS = (
         "deleted-bucket-not-restored",
         "Files that were stored after the deletion of their bucket go with it.",
         ("I4",),
-        (Edit("dynamo.kernel.model.isolated_writes:needs_bucket", "gone.deleted", "False"),),
+        (Edit("dynamo.kernel.model.isolated_writes:needs_bucket", "bucket.deleted", "False"),),
     ),
     Mutant(
         "buckets-not-exchanged",
@@ -148,8 +148,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.membership.handshake:Handshakes._shake_hands",
-                "differs = not self._buckets.has_digest(hello.buckets)",
-                "differs = False",
+                "buckets_differ = not self._buckets.has_digest(hello.buckets)",
+                "buckets_differ = False",
             ),
         ),
     ),
@@ -160,8 +160,8 @@ MUTANTS = (
         (
             Edit(
                 f"{LISTING}:collect_page",
-                "return Page(objects=tuple(objects), prefixes=tuple(prefixes), next=last)",
-                "return Page(objects=tuple(objects[:-1]), prefixes=tuple(prefixes), next=last)",
+                "return Page(objects=tuple(objects), prefixes=tuple(prefixes), next=last_key)",
+                "return Page(objects=tuple(objects[:-1]), prefixes=tuple(prefixes), next=last_key)",
             ),
         ),
     ),
@@ -172,7 +172,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.scans:MergedScan.next",
-                "record = record.merge(known, latest=self.quorum.keeps_latest)",
+                "record = record.merge(copy, latest=self.quorum.keeps_latest)",
                 "pass",
             ),
         ),
@@ -184,7 +184,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.scans:NodeScan.send",
-                "if lacking:",
+                "if unscanned_holders:",
                 "if False:",
             ),
         ),

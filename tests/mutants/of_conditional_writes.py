@@ -33,7 +33,7 @@ MUTANTS = (
         "successor-placed-by-time",
         "A conditional version is ordered by its own time, not directly behind its base.",
         "plain_write_passes_a_replacement",
-        Edit(f"{PROPOSALS}:propose_version", "position_after(known, newest, ballot)", "None"),
+        Edit(f"{PROPOSALS}:propose_version", "position_after(main_record, newest, ballot)", "None"),
     ),
     _without(
         "successor-id-by-time",
@@ -56,7 +56,7 @@ MUTANTS = (
         "base-only-from-promises",
         "A conditional version lies before a version `null` on which its condition was tested.",
         "delete_marker_comes_between_the_promises_and_the_scan",
-        Edit(f"{PROPOSALS}:position_after", "newest.version.place if", "FIRST if"),
+        Edit(f"{PROPOSALS}:position_after", "newest.version.place if", "FIRST_POSITION if"),
         versioning="Suspended",
     ),
     _without(
@@ -70,39 +70,45 @@ MUTANTS = (
         "stored-without-a-vote",
         "A version is stored as soon as its condition was checked.",
         "decision_is_not_stored_yet",
-        Edit(f"{ROUND}.decide", "await self._ask(accept)", "pass"),
+        Edit(f"{ROUND}.decide", "await self._collect_votes(accept)", "pass"),
     ),
     _without(
         "open-proposal-passed-over",
         "A round does not complete a proposal that may have been decided.",
         "delete_is_decided_while_a_replacement_begins",
-        Edit(f"{WRITER}._run", "if unfinished is None:", "if True:"),
+        Edit(f"{WRITER}._run_rounds", "if open_proposal is None:", "if True:"),
     ),
     _without(
         "answered-when-decided",
         "The client is answered before a majority has stored the decision.",
         "read_comes_between_decision_and_merge",
-        Edit(f"{ROUND}.decide", "await fan_out.answered", "fan_out.answered.addErrback(id)"),
+        Edit(f"{ROUND}.decide", "await fan_out.outcome", "fan_out.outcome.addErrback(id)"),
     ),
     _without(
         "promise-broken",
         "An owner accepts a proposal with a lower ballot than it has promised.",
         "accept_comes_after_a_higher_promise",
         Edit(
-            f"{ACCEPTOR}._accept", "if proposal.ballot < self.promises.of(record_id):", "if False:"
+            f"{ACCEPTOR}._handle_accept",
+            "if proposal.ballot < self.promises.ballot_for(record_id):",
+            "if False:",
         ),
     ),
     _without(
         "ballot-promised-twice",
         "An owner promises one ballot to two rounds.",
         "two_rounds_have_one_ballot",
-        Edit(f"{ACCEPTOR}._prepare", "op.ballot <= self", "op.ballot < self"),
+        Edit(f"{ACCEPTOR}._handle_prepare", "op.ballot <= self", "op.ballot < self"),
     ),
     _without(
         "promised-during-a-commit",
         "An owner promises without waiting for the proposal that is on its way to the disk.",
         "prepare_meets_a_commit",
-        Edit(f"{ACCEPTOR}._prepare", "self._locks.of(record_id)", "KeyLocks().of(record_id)"),
+        Edit(
+            f"{ACCEPTOR}._handle_prepare",
+            "self._locks.lock_for(record_id)",
+            "KeyLocks().lock_for(record_id)",
+        ),
     ),
     _without(
         "latest-place-completed",
@@ -118,7 +124,9 @@ MUTANTS = (
         "closed-proposal-completed",
         "A round completes a proposal that has lost to a later decision.",
         "lost_proposal_has_a_later_place_than_the_winner",
-        Edit(f"{PROPOSALS}:open_proposal", " and last.ballot > decided_ballot(known)", ""),
+        Edit(
+            f"{PROPOSALS}:open_proposal", " and latest_proposal.ballot > decided_ballot(record)", ""
+        ),
     ),
     _without(
         "plain-write-closes-a-proposal",
@@ -127,8 +135,8 @@ MUTANTS = (
         Edit(
             f"{PROPOSALS}:open_proposal",
             "max(accepted,",
-            "max((p for p in accepted if not known.versions "
-            "or any(v.place > known.versions[0].place for v in p.record.versions)),",
+            "max((p for p in accepted if not record.versions "
+            "or any(v.place > record.versions[0].place for v in p.record.versions)),",
         ),
     ),
     _without(
@@ -161,7 +169,9 @@ MUTANTS = (
         "purged-despite-a-proposal",
         "A tombstone is purged although an owner still has a proposal for its file.",
         "owner_has_only_the_proposal_of_a_deleted_file",
-        Edit(f"{PURGE}:_is_clean", "proposal_rows.has_proposal(txn, bucket_id, key)", "False"),
+        Edit(
+            f"{PURGE}:_is_safe_to_purge", "proposal_rows.has_proposal(txn, bucket_id, key)", "False"
+        ),
     ),
     _without(
         "accept-passes-the-fence",
@@ -169,8 +179,8 @@ MUTANTS = (
         "accept_arrives_after_the_purge",
         Edit(
             "dynamo.kernel.peers.api:PeerApi._rejection_reason",
-            "kind.is_fenced",
-            "kind.is_fenced and kind.__name__ != 'Accept'",
+            "op_type.is_fenced",
+            "op_type.is_fenced and op_type.__name__ != 'Accept'",
         ),
     ),
     # Owners that lack data.
@@ -178,19 +188,23 @@ MUTANTS = (
         "empty-owner-votes",
         "An owner that has lost its disk votes before it has copied anything back.",
         "empty_owner_is_asked_to_vote",
-        Edit(f"{ACCEPTOR}._get_ready", " or self.read_dependencies.lacks_data(*record_id)", ""),
+        Edit(
+            f"{ACCEPTOR}._wait_until_ready",
+            " or self.read_dependencies.is_missing_data(*record_id)",
+            "",
+        ),
     ),
     _without(
         "proposals-not-copied-back",
         "An owner that has lost its disk copies records back, but no proposals.",
         "owner_loses_a_decided_proposal",
-        Edit(f"{TAKE_OVER}._copy", "await self._store(proposal)", "pass"),
+        Edit(f"{TAKE_OVER}._copy_proposals", "await self._store_proposal(proposal)", "pass"),
     ),
     _without(
         "sources-promise-nothing",
         "The members from which an owner copies proposals still accept lower ballots.",
         "lost_vote_would_complete_a_majority",
-        Edit(f"{ACCEPTOR}._hand_over", "await self.promise_all(op.ballot)", "pass"),
+        Edit(f"{ACCEPTOR}._handle_take_over", "await self.promise_all(op.ballot)", "pass"),
     ),
     _without(
         "new-owner-without-proposals",
@@ -213,25 +227,29 @@ MUTANTS = (
         "stored-try-unknown",
         "A repeated request is judged anew although an earlier try was stored.",
         "answer_is_lost_and_the_file_replaced",
-        Edit(f"{WRITER}._evaluate", "if known.has_write(", "if False and known.has_write("),
+        Edit(
+            f"{WRITER}._evaluate_condition",
+            "if record.has_write(",
+            "if False and record.has_write(",
+        ),
     ),
     _without(
         "refusal-not-decided",
         "A repeated request gets 412 while the proposal of an earlier try is still open.",
         "second_try_is_refused_while_the_first_is_proposed",
-        Edit(f"{WRITER}._evaluate", "if may_have_proposal:", "if False:"),
+        Edit(f"{WRITER}._evaluate_condition", "if may_have_proposal:", "if False:"),
     ),
     _without(
         "refused-try-unknown",
         "A late try of a request is stored although another one got 412.",
         "first_try_wakes_after_the_refusal",
-        Edit(f"{WRITER}._evaluate", "if refusal is not None:", "if False:"),
+        Edit(f"{WRITER}._evaluate_condition", "if refusal is not None:", "if False:"),
     ),
     _without(
         "forgotten-try-refused",
         "A repeated request gets 412 although the record may have forgotten that it was stored.",
         "request_is_forgotten_before_its_retry",
-        Edit(f"{RECORD}:Record.may_have_forgotten", "made > stamp for", "False for"),
+        Edit(f"{RECORD}:Record.may_have_forgotten", "write_stamp > stamp for", "False for"),
     ),
     # Writing back.
     _without(
@@ -259,6 +277,6 @@ MUTANTS = (
         "refusal-not-written-back",
         "A request gets 412 because of a version that too few owners have.",
         "refusal_rests_on_a_write_that_reached_one_owner",
-        Edit(f"{WRITER}._confirm", "await self.replicas", "False and await self.replicas"),
+        Edit(f"{WRITER}._write_back", "await self.replicas", "False and await self.replicas"),
     ),
 )

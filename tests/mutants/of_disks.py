@@ -47,7 +47,7 @@ MUTANTS = (
         "A host gives up a disk that may only be unmounted.",
         ("I20",),
         (
-            Edit(f"{MEMBERS}._with_disks", "return layout.in_ring(name)", "return False"),
+            Edit(f"{MEMBERS}._plan_disk_members", "return layout.in_ring(name)", "return False"),
             Edit(f"{MEMBERS}.lost_members", 'd.state == "lost"', 'd.state == "lost" or d.fault'),
         ),
     ),
@@ -64,10 +64,10 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.ring.layout.host_disks:members_with_disks",
-                "was_there and disk.place in awaited",
+                "was_member and disk.place in awaited_slots",
                 "False",
             ),
-            Edit(f"{MEMBERS}.own_members", "len(ready) + len(absent)", "0"),
+            Edit(f"{MEMBERS}.own_members", "len(ready_members) + len(unready_disks)", "0"),
         ),
     ),
     Mutant(

@@ -12,7 +12,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.model.reservations:Reservations.reserve",
-                'while f"{actor_epoch}~{slot}" in taken:',
+                'while f"{actor_epoch}~{slot}" in busy_actors:',
                 "while False:",
             ),
         ),
@@ -24,8 +24,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.model.reservations:Reservations.reserve",
-                "self._open.setdefault(record_id, []).append(Open(actor, counter, write))",
-                "self._open.setdefault(record_id, [])",
+                "self._open_dots.setdefault(record_id, []).append(OpenDot(actor, counter, write))",
+                "self._open_dots.setdefault(record_id, [])",
             ),
         ),
     ),
@@ -36,7 +36,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.storage.records.record_store:RecordStore.resume",
-                'if self.engine.view().get("meta", actor_epochs.RESERVING) is not None:',
+                'if self.engine.view().get("meta", actor_epochs.RESERVATION_MARKER) is not None:',
                 "if False:",
             ),
         ),
@@ -49,8 +49,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.storage.state.dot_reservations:DotReserver.reserve",
-                "rest, made = known.without(seen, latest=latest), known.version_of(write)",
-                "rest, made = Record(join_contexts(known.context, seen)), known.version_of(write)",
+                "known_record.without(write_context, latest=latest)\n    prior_version =",
+                "Record(join_contexts(known_record.context, write_context))\n    prior_version =",
             ),
         ),
     ),
@@ -74,12 +74,12 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.writes:QuorumWrite._reserve_and_replicate",
-                "if request.write in reserved.record.replaced:",
+                "if request.write_id in reservation.record.replaced:",
                 "if False:",
             ),
             Edit(
                 "dynamo.kernel.storage.state.dot_reservations:DotReserver.reserve",
-                "if write in known.replaced:",
+                "if write_id in known_record.replaced:",
                 "if False:",
             ),
         ),
@@ -91,8 +91,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.model.reservations:Reservations.claims",
-                "own = {dot.actor for dot in known if dot.write == write}",
-                "own = ()",
+                "own_actors = {dot.actor for dot in open_dots if dot.write == write}",
+                "own_actors = ()",
             ),
         ),
     ),
@@ -104,7 +104,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.writes:QuorumWrite._order_after",
-                "if self.request.attempt is not None and record.has_write(self.request.write):",
+                "if self.request.attempt is not None and record.has_write(self.request.write_id):",
                 "if False:",
             ),
         ),
@@ -146,7 +146,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.model.record:_build_record",
-                "_newest(gone, limit) if gone else {}",
+                "_prune_history(superseded_writes, limit) if superseded_writes else {}",
                 "{}",
             ),
         ),

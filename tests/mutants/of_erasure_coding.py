@@ -13,10 +13,10 @@ from tests.features.erasure_coding import test_safety_rules as tests
 from tests.mutants.patch import Edit, Mutant
 
 CODES = "dynamo.features.erasure_coding"
-HOLDER = f"{CODES}.holder:Holder"
+HOLDER = f"{CODES}.holder:FragmentHolder"
 REBALANCE = f"{CODES}.rebalance:FragmentRebalance"
 ROUNDS = "dynamo.kernel.repair.purge_rounds:PurgeRounds.run"
-NO_ROW = Edit(f"{HOLDER}._confirm", "elif is_there:", "else:")
+NO_ROW = Edit(f"{HOLDER}._confirm_rows", "elif is_committed:", "else:")
 
 SITUATIONS_OF: dict[str, Callable[[], bool]] = {}
 
@@ -38,7 +38,7 @@ MUTANTS = (
         "code-frees-before-the-last-yes",
         "An owner frees its copy although one holder has no fragment.",
         tests.test_replicas_stay_until_the_last_holder_has_confirmed,
-        Edit(f"{CODES}.holder_client:_judge", "== holders", ">= holders - 1"),
+        Edit(f"{CODES}.holder_client:_combine_responses", "== holder_count", ">= holder_count - 1"),
     ),
     _without(
         "code-takes-a-copy-for-a-fragment",
@@ -47,7 +47,7 @@ MUTANTS = (
         Edit(
             f"{HOLDER}._read_local",
             "= fragment is not None",
-            "= bool(fragment or each.file.chunks and records.chunks.has(each.file.chunks[0]))",
+            "= bool(fragment or state.file.chunks and records.chunks.has(state.file.chunks[0]))",
         ),
         NO_ROW,
     ),
@@ -55,8 +55,12 @@ MUTANTS = (
         "code-says-yes-before-the-disk",
         "A holder says yes for a fragment that it has only begun.",
         tests.test_a_fragment_that_is_still_being_made_frees_nothing,
-        Edit(f"{HOLDER}._build", "= each.build.is_stored", "= error is None"),
-        Edit(f"{HOLDER}.keep", "if op.frees and (built", "if False and (built"),
+        Edit(f"{HOLDER}._advance_builds", "= state.build.is_stored", "= error is None"),
+        Edit(
+            f"{HOLDER}.keep_fragments",
+            "if op.frees and (built_states",
+            "if False and (built_states",
+        ),
         NO_ROW,
     ),
     _without(
@@ -78,7 +82,9 @@ MUTANTS = (
         "Fragments go as soon as the first owner has dropped their version.",
         tests.test_fragments_stay_while_any_owner_has_the_replaced_version,
         Edit(
-            f"{CODES}.garbage_collection:FragmentCollector.check", "_is_unneeded(txn, each)", "True"
+            f"{CODES}.garbage_collection:FragmentCollector.handle_check",
+            "_is_unneeded(txn, content)",
+            "True",
         ),
     ),
     _without(
@@ -87,28 +93,40 @@ MUTANTS = (
         tests.test_fragments_are_kept_for_an_in_flight_tag_update,
         Edit(
             ROUNDS,
-            "await all_results(self._drain_member(name, ring, generation) for name in names)",
+            "await gather_results(\n"
+            "            self._drain_member(name, ring, generation) for name in names\n"
+            "        )",
             "()",
         ),
-        Edit(ROUNDS, "_agreed(agreed, await self._ask_all(names, fence))", "agreed"),
+        Edit(
+            ROUNDS,
+            "_approved_indexes(\n"
+            "            approved_indexes, await self._collect_votes(names, fence)\n"
+            "        )",
+            "approved_indexes",
+        ),
     ),
     _without(
         "code-purges-after-a-yes",
         "A purge that began before a holder's yes still deletes the fragment.",
         tests.test_a_late_purge_spares_equal_content_that_was_stored_again,
-        Edit(f"{HOLDER}._confirm", "records.watches.key_touched(op.bucket_id, each.file.key)", "0"),
+        Edit(
+            f"{HOLDER}._confirm_rows",
+            "records.watches.record_write(op.bucket_id, state.file.key)",
+            "0",
+        ),
     ),
     _without(
         "code-leaves-with-its-fragments",
         "A member leaves before the new holders have their fragments.",
         tests.test_member_leaves_only_after_transferring_its_fragments,
-        Edit(f"{REBALANCE}.why_staying", "plan is None or not self.is_finished(plan)", "False"),
+        Edit(f"{REBALANCE}.stay_reason", "plan is None or not self.is_finished(plan)", "False"),
     ),
     _without(
         "code-leaves-with-the-last-fragments",
         "A member leaves with a fragment of a file that has too few to be read.",
         tests.test_a_member_stays_for_the_fragment_of_an_unreadable_file_until_it_is_deleted,
-        Edit(f"{REBALANCE}._hand_over", "_unreadable(plan, file.key)", 'Verdict("kept")'),
+        Edit(f"{REBALANCE}._hand_over", "_unreadable_verdict(plan, file.key)", 'Verdict("kept")'),
     ),
     _without(
         "code-trusts-a-joiner",
@@ -121,7 +139,7 @@ MUTANTS = (
         "The fragments of a deleted bucket go while members still have its records.",
         test_files.test_a_deleted_bucket_frees_its_fragments_when_no_member_has_a_record,
         Edit(
-            f"{CODES}.garbage_collection:FragmentCollector.are_freed",
+            f"{CODES}.garbage_collection:FragmentCollector.handle_buckets_freed",
             "_is_empty(txn, bucket_id)",
             "True",
         ),

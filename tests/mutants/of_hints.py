@@ -38,8 +38,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.replication:ReplicaFanOut._hand_off",
-                "    ring.hinted.add(owner)\n    self._keep_hint",
-                "    ring.hinted.add(owner)\n    return\n    self._keep_hint",
+                "    ring.hinted_owners.add(owner)\n    self._store_hint",
+                "    ring.hinted_owners.add(owner)\n    return\n    self._store_hint",
             ),
         ),
     ),
@@ -50,8 +50,9 @@ MUTANTS = (
         (
             Edit(
                 HANDOFF,
-                "taken = [hint for hint, (ok, _) in zip(hints, outcomes, strict=True) if ok]",
-                "taken = hints",
+                "delivered_hints = [hint "
+                "for hint, (ok, _) in zip(hints, outcomes, strict=True) if ok]",
+                "delivered_hints = hints",
             ),
         ),
     ),
@@ -76,8 +77,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.storage.records.hints:delete_hints",
-                "if now is None or now.sequence != hint.sequence:",
-                "if now is None:",
+                "if stored_hint is None or stored_hint.sequence != hint.sequence:",
+                "if stored_hint is None:",
             ),
         ),
     ),
@@ -88,8 +89,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.read_repair:ReadRepair.repair",
-                "    record = answers.record\n",
-                "    return\n    record = answers.record\n",
+                "    record = responses.record\n",
+                "    return\n    record = responses.record\n",
             ),
         ),
     ),
@@ -101,7 +102,7 @@ MUTANTS = (
             Edit(
                 "dynamo.kernel.coordinator.read_repair:ReadRepair.repair",
                 "merge = peer_messages.Merge(bucket_id, key, record, quorum.keeps_latest)",
-                "stale = next(k for k in answers.records.values() "
+                "stale = next(k for k in responses.records.values() "
                 "if not k.has_same_versions(record))\n"
                 "    stale = tuple(v for v in stale.versions if not v.stripped)\n"
                 "    stale = type(record)(record.context, stale)\n"

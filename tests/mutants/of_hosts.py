@@ -14,13 +14,13 @@ MUTANTS = (
         (
             Edit(
                 f"{RING}.__init__",
-                "    self._held = ",
+                "    self._partition_counts = ",
                 "    self._owners = [\n"
                 "        (a, *([n for n in self.members_of(host_of(a)) if n != a] + o)[:1],"
                 "        *o[1:])\n"
                 "        for a, *o in filter(None, self._owners)\n"
                 "    ] or self._owners\n"
-                "    self._held = ",
+                "    self._partition_counts = ",
             ),
         ),
     ),
@@ -56,8 +56,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.membership.layout.host_processes:HostMembers.own_members",
-                "min(self.count, self.invited(layout))",
-                "self.invited(layout)",
+                "min(self.count, self.invited_count(layout))",
+                "self.invited_count(layout)",
             ),
         ),
     ),

@@ -12,8 +12,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.gossip.swim.liveness_rules:LivenessRules.apply_update",
-                "if heard.order > entry.member.order:",
-                "if heard.liveness > entry.member.liveness:",
+                "if record.order > entry.member.order:",
+                "if record.liveness > entry.member.liveness:",
             ),
         ),
     ),
@@ -24,7 +24,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.gossip.swim.refutation:Refutation._refute",
-                "    local.raise_incarnation(heard.incarnation + 1)\n",
+                "    local.raise_incarnation(record.incarnation + 1)\n",
                 "    return\n",
             ),
         ),
@@ -36,7 +36,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.runtime.pause_detector:PauseDetector.since_pause",
-                "if now > self._late_from:",
+                "if now > self._pause_deadline:",
                 "if False:",
             ),
         ),

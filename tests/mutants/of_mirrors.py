@@ -14,7 +14,13 @@ MUTANTS = (
         "mirror-has-no-blind-spots",
         "A mirror replaces every copy of its own that is older than the original.",
         (),
-        (Edit(f"{RULES}:OverwriteGuard._weigh_ours", "0 < spot.after_ms < written_ms", "False"),),
+        (
+            Edit(
+                f"{RULES}:OverwriteGuard._assess_own_copy",
+                "0 < spot.after_ms < written_ms",
+                "False",
+            ),
+        ),
     ),
     Mutant(
         "mirror-overwrites-foreign-copies",
@@ -22,7 +28,7 @@ MUTANTS = (
         (),
         (
             Edit(
-                f"{RULES}:OverwriteGuard.rule",
+                f"{RULES}:OverwriteGuard.decide_overwrite",
                 'self.is_repair and risk == "foreign"',
                 'risk == "foreign"',
             ),

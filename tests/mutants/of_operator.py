@@ -12,7 +12,7 @@ MUTANTS = (
         "A transfer gives up chunks after a read error, and the disk that leaves is erased.",
         ("I26",),
         (
-            Edit("dynamo.kernel.replica.transfer:fetch_chunk", "if doubt:", "if False:"),
+            Edit("dynamo.kernel.replica.transfer:fetch_chunk", "if first_error:", "if False:"),
             Edit(
                 "dynamo.kernel.rebalance.ownership_transfer:OwnershipTransfer._is_leaving",
                 "return ",
@@ -24,7 +24,7 @@ MUTANTS = (
         "guard-ignores-unbuilt-fragments",
         "A second disk can be given up before the fragments of the first one are rebuilt.",
         ("I26",),
-        (Edit(f"{SURVEY}._shard_loss", "self._grade_findings(gone)", "()"),),
+        (Edit(f"{SURVEY}._shard_loss", "self._grade_findings(removed_members)", "()"),),
     ),
     Mutant(
         "freeing-waits-for-the-ring",
@@ -45,7 +45,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.redundancy.inventory:Inventory._add_findings",
-                "running.findings[finding] = None",
+                "scan.findings[finding] = None",
                 "pass",
             ),
         ),

@@ -26,8 +26,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.reads:QuorumRead.__init__",
-                "        quorum.r,\n        open=",
-                "        max(1, quorum.r - 1),\n        open=",
+                "        quorum.r,\n        pending=",
+                "        max(1, quorum.r - 1),\n        pending=",
             ),
         ),
     ),
@@ -37,7 +37,7 @@ MUTANTS = (
         ("I8", "I9"),
         (
             Edit(
-                f"{READS}.counted",
+                f"{READS}.counted_nodes",
                 " and all(a in self.records for a in self.awaiting[n])",
                 "",
             ),
@@ -50,8 +50,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.reads:QuorumRead._query_local",
-                "if begun is not None and not self._members_awaited():",
-                "if begun is not None:",
+                "if prefetch is not None and not self._members_awaited():",
+                "if prefetch is not None:",
             ),
         ),
     ),
@@ -62,7 +62,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.quorum.counting:ReadTally.verdict",
-                "if sum(name not in self.fallbacks for name in counted) >= self.needed:",
+                "if sum(name not in self.fallbacks for name in counted_nodes) >= self.needed:",
                 "if True:",
             ),
         ),
@@ -142,7 +142,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.rest.conditional_requests:build_guarded_condition",
-                "write_condition(if_match, if_none_match, shown)",
+                "build_condition(if_match, if_none_match, visible_etag)",
                 "None",
             ),
         ),

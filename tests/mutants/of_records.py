@@ -21,8 +21,8 @@ MUTANTS = (
         (
             Edit(
                 f"{RECORD}.merge",
-                "for dot in {**mine, **theirs}\n",
-                "for dot in mine\n",
+                "for dot in {**own_by_dot, **other_by_dot}\n        if (",
+                "for dot in own_by_dot\n        if (",
             ),
         ),
     ),
@@ -33,7 +33,7 @@ MUTANTS = (
         (
             Edit(
                 f"{RECORD}.merge",
-                "        and (dot in theirs or dot[1] > other.context.get(dot[0], 0))\n",
+                "        and (dot in other_by_dot or dot[1] > other.context.get(dot[0], 0))\n",
                 "",
             ),
         ),
@@ -62,13 +62,13 @@ MUTANTS = (
             ),
             Edit(
                 "dynamo.kernel.model.record:Record.siblings",
-                "other = shown.get(version.write)",
-                "other = shown.get(version.id.encode())",
+                "duplicate = by_write.get(version.write)",
+                "duplicate = by_write.get(version.id.encode())",
             ),
             Edit(
                 "dynamo.kernel.model.record:Record.siblings",
-                "shown[version.write] = version",
-                "shown[version.id.encode()] = version",
+                "by_write[version.write] = version",
+                "by_write[version.id.encode()] = version",
             ),
         ),
     ),
@@ -79,8 +79,9 @@ MUTANTS = (
         (
             Edit(
                 f"{RECORD}.put",
-                "kept = [v for v in self.versions if v.counter > seen.get(v.actor, 0)]",
-                "kept = list(self.versions)",
+                "survivors = [v for v in self.versions "
+                "if v.counter > client_context.get(v.actor, 0)]",
+                "survivors = list(self.versions)",
             ),
         ),
     ),
@@ -92,7 +93,7 @@ MUTANTS = (
             Edit(
                 "dynamo.kernel.model.record:Record.put",
                 "counter = counter or max(union.get(actor, 0), min_counter) + 1",
-                "counter = seen.get(actor, 0) + 1",
+                "counter = client_context.get(actor, 0) + 1",
             ),
         ),
     ),
@@ -103,8 +104,8 @@ MUTANTS = (
         (
             Edit(
                 f"{RECORD}.put",
-                "return _record(union, kept, self.",
-                "return _record(union, [], self.",
+                "return _build_record(union, survivors, self.",
+                "return _build_record(union, [], self.",
             ),
         ),
     ),
@@ -149,9 +150,10 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.storage.records.record_rows:write_row",
-                "    txn.put(table, row, RECORD_ROWS[table].encode(row, stored, form))\n",
+                "    txn.put(table, row, RECORD_ROWS[table].encode(row, row_record, row_format))\n",
                 "    if new.versions:\n"
-                "        txn.put(table, row, RECORD_ROWS[table].encode(row, stored, form))\n"
+                "        txn.put(table, row, "
+                "RECORD_ROWS[table].encode(row, row_record, row_format))\n"
                 "    else:\n"
                 "        txn.delete(table, row)\n",
             ),
@@ -177,7 +179,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.storage.records.record_jobs:write_version",
-                "stamp=max([stamp, signature.stamp + 1, *(v.stamp + 1 for v in known.versions)]),",
+                "stamp=max([stamp, bounds.stamp + 1, *(v.stamp + 1 for v in record.versions)]),",
                 "stamp=stamp,",
             ),
         ),

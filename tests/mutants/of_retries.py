@@ -45,7 +45,11 @@ MUTANTS = (
         "A deleted file comes back with a twin of its last version.",
         "I3",
         lambda: stories.test_file_stays_deleted_when_a_node_returns_with_a_duplicate_version(0.0),
-        Edit(f"{RECORD}:_record", "elif any(v.twin in gone for v in versions):", "elif False:"),
+        Edit(
+            f"{RECORD}:_build_record",
+            "elif any(v.twin in superseded_writes for v in versions):",
+            "elif False:",
+        ),
     ),
     _without(
         "all-tries-are-twins",
@@ -64,7 +68,9 @@ MUTANTS = (
             "siblings"
         ),
         Edit(
-            f"{RECORD}:_newest", "{*marks[:-REPLACED_MAX], *stored[:-limit]}", "{*found[:-limit]}"
+            f"{RECORD}:_prune_history",
+            "{*tags[:-REPLACED_MAX], *writes[:-limit]}",
+            "{*entries[:-limit]}",
         ),
     ),
     _without(
@@ -85,14 +91,14 @@ MUTANTS = (
         "A late try takes a stamp above the write that has replaced its retry.",
         "I24",
         lambda: retries.test_an_attempt_learns_of_another_that_its_node_has_missed("latest", True),
-        Edit(f"{WRITER}._raise_stamp", "if highest.knows_write:", "if False:"),
+        Edit(f"{WRITER}._raise_stamp", "if reply.knows_write:", "if False:"),
     ),
     _without(
         "wiped-issuer-trusted",
         "A retry counts as new because the issuer of its dot has lost the earlier attempt.",
         "I24",
         lambda: retries.test_a_wiped_owner_does_not_make_a_retry_look_new(0, 3, False, "siblings"),
-        Edit(f"{WRITER}._reserve_and_replicate", "reserved.is_current and ", ""),
+        Edit(f"{WRITER}._reserve_and_replicate", "reservation.is_current and ", ""),
     ),
     _without(
         "wiped-owner-trusted",
@@ -112,7 +118,7 @@ MUTANTS = (
         lambda: versions.test_a_retried_write_makes_one_version(False),
         Edit(
             "dynamo.features.versioning.reader:_AttemptScan.next",
-            "found[1].has_write(self.write)",
+            "entry[1].has_write(self.write_id)",
             "False",
         ),
     ),
@@ -129,7 +135,9 @@ MUTANTS = (
         "I23",
         lifecycle.test_a_version_is_kept_if_its_file_is_restored_while_the_node_is_paused,
         Edit(
-            "dynamo.kernel.coordinator.client_disconnects:require_recent_read", "+ SOON_S", "+ 1e9"
+            "dynamo.kernel.coordinator.client_disconnects:require_recent_read",
+            "+ READ_AGE_MAX_S",
+            "+ 1e9",
         ),
     ),
     _without(
@@ -141,8 +149,8 @@ MUTANTS = (
         ),
         Edit(
             "dynamo.kernel.membership.cluster_clock:AgreedClock._recompute_offset",
-            "own + correction",
-            "own",
+            "wall_time + correction",
+            "wall_time",
         ),
     ),
     _without(
@@ -163,7 +171,7 @@ MUTANTS = (
         lambda: chunks.test_a_node_that_drops_a_file_replaces_the_corrupt_chunks_of_its_owner(None),
         Edit(
             "dynamo.kernel.rebalance.cleanup:Cleanup._clean_batch",
-            " if await self._confirm(each[:2], chunks, owners)",
+            " if await self._confirm_chunks(candidate[:2], chunks, owners)",
             "",
         ),
     ),

@@ -27,7 +27,7 @@ UNFENCED = Edit(
 
 FORGOTTEN = Edit(
     "dynamo.kernel.membership.layout.progress:LayoutProgress.can_advance",
-    " or self.left_behind(layout)",
+    " or self.stale_owners(layout)",
     "",
 )
 """The ring changes although most owners of some keys are down. They may only be cut off."""
@@ -56,7 +56,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.rebalance.cleanup:Cleanup._sync_owners",
-                "if behind:",
+                "if stale_owners:",
                 "if False:",
             ),
             Edit(
@@ -73,7 +73,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.ring.layout.layout:missing_step",
-                'return "data" if coming and synced < layout.version else ""',
+                'return "data" if is_pending and synced_version < layout.version else ""',
                 'return ""',
             ),
             UNTAKEN,
@@ -122,7 +122,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.ring.layout.layout:missing_step",
-                "if uses < layout.version:",
+                "if acked_version < layout.version:",
                 "if False:",
             ),
             Edit(
@@ -159,8 +159,8 @@ MUTANTS = (
         (
             Edit(
                 f"{TRANSFER}.step",
-                "why = self._restart_if_too_early()\n    if not why:",
-                "why = self._restart_if_too_early()\n    if False:",
+                "reason = self._restart_if_too_early()\n    if not reason:",
+                "reason = self._restart_if_too_early()\n    if False:",
             ),
         ),
     ),
@@ -171,8 +171,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.rebalance.hint_transfer:HintTransfer.step",
-                "found = self._next()",
-                "found = []",
+                "batch = self._next_batch()",
+                "batch = []",
             ),
         ),
     ),
@@ -196,7 +196,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.peers.api:PeerApi._rejection_reason",
-                "if not are_compatible(mine, theirs, min_layout)",
+                "if not are_compatible(local_layout, sender_layout, min_layout)",
                 "if False",
             ),
             *SPEAKING,
@@ -209,7 +209,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.membership.layout.service:LayoutService.advance_progress",
-                "not self._layout_store.out\n        and self.acked_version",
+                "not self._layout_store.has_left\n        and self.acked_version",
                 "self.acked_version",
             ),
             *SPEAKING,
@@ -222,8 +222,9 @@ MUTANTS = (
         (
             Edit(
                 f"{LAYOUTS}._adopt",
-                "out = same and old.may_hold_data(me) and not layout.may_hold_data(me)",
-                "out = False",
+                "has_left = is_same_lineage and old_layout.may_hold_data(me) "
+                "and not layout.may_hold_data(me)",
+                "has_left = False",
             ),
         ),
     ),
@@ -234,8 +235,8 @@ MUTANTS = (
         (
             Edit(
                 f"{LAYOUTS}._adopt",
-                "refill=gains",
-                "refill=False",
+                "needs_refill=gains_data",
+                "needs_refill=False",
             ),
         ),
     ),
@@ -270,8 +271,9 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.ring.layout.paxos:LayoutProposal.value_to_accept",
-                "return last.value if last.value and self._may_be_decided(last.value)",
-                "return self.value if last.value",
+                "latest_promise.value\n"
+                "        if latest_promise.value and self._may_be_decided(latest_promise.value)",
+                "self.value\n        if latest_promise.value",
             ),
         ),
     ),

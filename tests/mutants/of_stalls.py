@@ -15,13 +15,13 @@ MUTANTS = (
         "sent-dot-outlives-its-commit",
         "After a commit has failed, a node gives out the dots again that it has sent from it.",
         ("I1", "I5"),
-        (Edit(f"{WRITES}.end", "self.reserver.records.spend_epoch()", "pass"),),
+        (Edit(f"{WRITES}.end", "self.reserver.records.retire_epoch()", "pass"),),
     ),
     Mutant(
         "sent-dot-outlives-a-stop",
         "A node removes its marker at a stop, although it has sent dots that its disk lacks.",
         ("I1", "I5"),
-        (Edit(f"{WRITES}._fail_over", "reserver.keep_marker()", "True"),),
+        (Edit(f"{WRITES}._fail_over", "reserver.retain_marker()", "True"),),
     ),
 )
 

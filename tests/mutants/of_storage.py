@@ -29,9 +29,9 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.storage.records.record_store:RecordStore.store_client_write",
-                "return stored.addErrback(self._met_damage, bucket_id, key)",
+                "return commit.addErrback(self._repair_if_corrupt, bucket_id, key)",
                 "from tests.mutants.shadow import foresee\n"
-                "    return foresee(self.engine, job, stored)",
+                "    return foresee(self.engine, job, commit)",
             ),
         ),
     ),
@@ -42,8 +42,9 @@ MUTANTS = (
         (
             Edit(
                 f"{COPIES}.merge_all",
-                "self._merge(one, txn, effects, is_pulled)",
-                "self._merge(one, txn, effects, is_pulled) if one is not many[-1] else one[2]",
+                "self._merge(request, txn, effects, is_pulled)",
+                "self._merge(request, txn, effects, is_pulled) "
+                "if request is not requests[-1] else request[2]",
             ),
         ),
     ),
@@ -54,8 +55,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.membership.actor_allocation:_unused_actor",
-                "if seen else name",
-                "if False else name",
+                "if earlier_actors\n",
+                "if False\n",
             ),
             Edit(
                 "dynamo.kernel.membership.actor_allocation:ActorAllocator.allocate",
@@ -108,8 +109,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.storage.records.chunk_references:change_references",
-                "if left > 0:",
-                "if left > 1:",
+                "if new_count > 0:",
+                "if new_count > 1:",
             ),
         ),
     ),
@@ -120,8 +121,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.storage.records.unused_chunks:delete_unused",
-                "if chunk_references.references(txn, d) <= stale.get(d, 0)]",
-                "]",
+                "if chunk_references.count_references(txn, d) <= stale_references.get(d, 0)",
+                "",
             ),
         ),
     ),
@@ -129,7 +130,7 @@ MUTANTS = (
         "chunks-never-freed",
         "Chunks without a reference stay on the disk.",
         ("I6",),
-        (Edit(f"{COPIES}._committed", "unused = effects.unused", "unused = []"),),
+        (Edit(f"{COPIES}._apply_effects", "freeable = effects.unused_chunks", "freeable = []"),),
     ),
     Mutant(
         "record-without-chunks",
@@ -138,7 +139,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.storage.records.chunk_references:require_chunks",
-                "if missing:",
+                "if missing_chunks:",
                 "if False:",
             ),
         ),
@@ -150,7 +151,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.storage.row_codec:RowSeal.unseal",
-                "if data[1:SEAL_BYTES] != zlib.crc32(said, zlib.crc32(row, begun)).to_bytes(4):",
+                "if data[1:SEAL_BYTES] "
+                "!= zlib.crc32(payload, zlib.crc32(row, prefix_crc)).to_bytes(4):",
                 "if False:",
             ),
         ),
@@ -162,7 +164,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.storage.records.record_rows:require_intact",
-                "if kept.is_corrupt:",
+                "if stored.is_corrupt:",
                 "if False:",
             ),
         ),

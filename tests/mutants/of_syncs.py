@@ -56,7 +56,7 @@ MUTANTS = (
         "commit-leaves-chunks-staged",
         "The chunks of a record are not flushed before its commit.",
         POWER_CUTS,
-        Edit(f"{RECORDS}.record_store:RecordStore.submit_versions", "if staged or", "if"),
+        Edit(f"{RECORDS}.record_store:RecordStore.submit_versions", "if staged_chunks or", "if"),
     ),
     _mutant(
         "pending-list-leaves-chunks-staged",
@@ -65,7 +65,7 @@ MUTANTS = (
         Edit(
             f"{RECORDS}.record_store:RecordStore.submit_versions",
             "if has_chunks else",
-            "if not has_many_chunks(came) else",
+            "if not has_many_chunks(versions) else",
         ),
     ),
     _mutant(
@@ -84,6 +84,6 @@ MUTANTS = (
         "start-trusts-unsynced-names",
         "A process trusts the chunks that its predecessor renamed but did not sync.",
         partial(_on_files, real.test_a_start_syncs_the_names_that_the_previous_process_has_left),
-        Edit(f"{CHUNKS}.__init__", "self._bulk.sync(", "list("),
+        Edit(f"{CHUNKS}.__init__", "self._bulk_sync.sync(", "list("),
     ),
 )

@@ -25,7 +25,7 @@ class _Foresight:
     def __init__(self, view: View) -> None:
         self._view = view
         self._written: dict[tuple[str, bytes], bytes | None] = {}
-        self.remembered: dict[str, Any] = {}
+        self.meta_cache: dict[str, Any] = {}
 
     def get(self, table: str, key: bytes) -> bytes | None:
         if (table, key) in self._written:
@@ -39,7 +39,7 @@ class _Foresight:
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
         self._written[table, key] = value
-        self.remembered.clear()
+        self.meta_cache.clear()
 
     def delete(self, table: str, key: bytes) -> None:
         self._written[table, key] = None

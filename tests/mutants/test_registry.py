@@ -117,7 +117,7 @@ def test_every_mutant_is_found_by_a_situation_or_by_a_known_seed() -> None:
 def test_missing_patch_target_is_reported(where: str, old: str) -> None:
     """A mutant whose text is not found raises an error, and its other edits are undone."""
     first = Edit(
-        "dynamo.kernel.model.record:Record.put", "counter = union.get(actor, 0) + 1", "counter = 1"
+        "dynamo.kernel.model.record:Record.put", "max(union.get(actor, 0), min_counter) + 1", "1"
     )
     before = picture()
     with (

@@ -75,12 +75,12 @@ class FakeOracle:
         self.knowing: list[bool] = []
         self.last = NONE
 
-    def settled(self) -> bool:
+    def check_converged(self) -> bool:
         return self.is_settled
 
-    def spoiled(self, name: str, knowing: bool = False) -> None:
+    def record_data_loss(self, name: str, is_detectable: bool = False) -> None:
         self.told.append(name)
-        self.knowing.append(knowing)
+        self.knowing.append(is_detectable)
 
     def has_stale_replica(self, row: bytes) -> bool:
         return False
@@ -92,8 +92,8 @@ class FakeOracle:
     def track_node(self, name: str) -> None:
         self.told.append(f"{name} joins")
 
-    def serves(self, text: str) -> None:
-        self.told.append(text)
+    def report_removed_serving(self, message: str) -> None:
+        self.told.append(message)
 
 
 class Bench:

@@ -96,7 +96,7 @@ class Stage(Cluster):
         return self.answer(at, writing(body, **how)).status
 
     def read(self, at: str, key: str = "k", **options):
-        """Return the sorted bodies of a file, or `REFUSED_STATUSES`."""
+        """Return the sorted bodies of a file, or `REFUSED`."""
         answer = self.answer(at, self._object_request(b"GET", key, options))
         if answer.status == 200:
             return [answer.body.decode(errors="replace")]
@@ -203,7 +203,7 @@ class Stage(Cluster):
         """Let such requests wait for `deliver` from now on."""
         self._rules.insert(0, (kinds, by, to, True))
 
-    def restore_record(self) -> None:
+    def mend(self) -> None:
         """Let all new requests pass."""
         self._rules.clear()
 
