@@ -34,7 +34,7 @@ def format_invite_command(config: Config) -> str:
 
 
 def list_manual_steps(config: Config) -> Iterator[str]:
-    """Yield what the operator must add to the `format_invite_command`."""
+    """Yield what the operator must add to the command from `format_invite_command`."""
     file_keys = settings_for_new_node(config).files
     if options := [f"--set {key}=FILE" for key in file_keys if key != WEBHOOKS]:
         yield (

@@ -1,8 +1,8 @@
 """Request body framing (Content-Length or chunked, RFC 9112 §7.1), and the connection timeout.
 
-`twisted.web` blocks the reactor for 50 ms to decode 64 KiB of one-byte chunks; `ChunkedDecoder` takes
-a fifth of that. httptools is faster still, but reports neither the offset at which a body ends nor
-the declared chunk size, and rejects whitespace that RFC 9112 allows.
+`twisted.web` blocks the reactor for 50 ms to decode 64 KiB of one-byte chunks; `ChunkedDecoder`
+takes a fifth of that. httptools is faster still, but reports neither the offset at which a body
+ends nor the declared chunk size, and rejects whitespace that RFC 9112 allows.
 """
 
 from __future__ import annotations

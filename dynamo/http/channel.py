@@ -195,7 +195,7 @@ class Channel(ResponseChannel):
             is_direct = PROXY_HEADERS.isdisjoint(request.head.fields)
             self._enter_state(ChannelState.BLOCKED if is_direct else ChannelState.BLOCKED_BY_PROXY)
         elif self._end_of_input and request.method in heads.SAFE_METHODS:
-            # A write is not interrupted. It checks `has_client_left` before it takes effect.
+            # A write is not interrupted. It calls `check_client_left` before it takes effect.
             self._enter_state(ChannelState.HALF_CLOSED)
         else:
             self._enter_state(_HANDLING)

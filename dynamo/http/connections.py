@@ -28,7 +28,7 @@ EVICTIONS_MAX = 16
 """Maximum number of clients disconnected per reactor iteration."""
 
 IDLE_SCAN_DIVISOR = 64
-"""One eviction scan closes up to `limit // IDLE_PART` idle connections, to amortize its cost."""
+"""To amortize its cost, a scan evicts up to `limit // IDLE_SCAN_DIVISOR` idle connections."""
 
 STALLED_S = 0.25
 """Time without progress after which a client may be disconnected under load."""
@@ -201,7 +201,8 @@ class Connections:
     def _evict_stalled(self, size: int, now: float, include_slow: bool = False) -> bool:
         """Disconnect up to `EVICTIONS_MAX` clients, longest stall first, to free `size` bytes.
 
-        If `include_slow`, include clients that are making progress. Return True if any was disconnected.
+        If `include_slow`, include clients that are making progress. Return True if any was
+        disconnected.
         """
         cutoff = now - (SLOW_S if include_slow else STALLED_S)
         if not self._stalled and now >= self._search_at[include_slow]:

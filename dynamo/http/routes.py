@@ -22,7 +22,7 @@ class RestOfPathConverter(BaseConverter):
 
 
 class ApiRoutes(Klein):
-    """A Klein app whose routes may use `<rest:name>`, and whose handlers may return an `Answer`.
+    """A Klein app whose routes may use `<rest:name>` and may return an `HttpResponse`.
 
     Klein's list of error handlers is private, so this class keeps one for `dynamo.http.router`.
     """
@@ -67,4 +67,4 @@ class ApiRoutes(Klein):
     if TYPE_CHECKING:
 
         def route(self, url: str, **options: Any) -> Callable[[Handler], Handler]:  # type: ignore[override]
-            """Widen Klein's type annotation so that handlers may return an `Answer`."""
+            """Widen Klein's type annotation so that handlers may return an `HttpResponse`."""

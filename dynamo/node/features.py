@@ -1,8 +1,8 @@
 """Wires all features into the kernel.
 
-`build_extensions` returns the extension points that the kernel needs during construction. `Features`
-then adds services, peer message handlers, background tasks and routes. Peer messages are listed in
-`messages.py`, and S3 operations in `s3_port.py`.
+`build_extensions` returns the extension points that the kernel needs during construction.
+`Features` then adds services, peer message handlers, background tasks and routes. Peer messages are
+listed in `messages.py`, and S3 operations in `s3_port.py`.
 """
 
 from __future__ import annotations

@@ -66,7 +66,8 @@ def _print_page(session: Session, response: Any, folder: StoredPath) -> None:
             if entry is None
             else "  cannot be read now"
             if entry.get("unreadable")
-            else f"{render_size(entry['size']):>8}  {render_time(entry['modified'], now, with_seconds=True):19}"
+            else f"{render_size(entry['size']):>8}  "
+            f"{render_time(entry['modified'], now, with_seconds=True):19}"
         )
         sibling_count = entry and entry.get("versions")
         note = (

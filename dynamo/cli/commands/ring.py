@@ -36,7 +36,7 @@ _member_argument = click.argument("name", shell_complete=complete_member)
 def command() -> None:
     """Plan rebalancing, and decommission, remove or replace nodes.
 
-    To add a node, start it with the address of any member in `fetch_cluster.seeds`.
+    To add a node, start it with the address of any member in `cluster.seeds`.
     """
 
 

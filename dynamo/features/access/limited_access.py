@@ -322,7 +322,7 @@ class LimitedAccess(RequestAccess):
     ) -> Awaitable[None] | None:
         """Authorize a REST route before it runs. Return an awaitable if the file must be read.
 
-        A route that reads a file must still call `require_version_readable` on the versions that it got.
+        A route that reads a file must still call `require_version_readable` on the versions it got.
         """
         operation = self._build_operation(action, self._state.buckets.get(bucket), key, scope=scope)
         if not self._is_operation_allowed(operation):

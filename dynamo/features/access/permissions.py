@@ -146,7 +146,7 @@ class RequestAccess(ClientPermissions):
         return False
 
     def require_listing(self) -> None:
-        """Require permission to list buckets. The result must still be filtered with `sees()`."""
+        """Require permission to list buckets. The result must still be filtered with `can_see`."""
 
 
 _OPEN_ACCESS = RequestAccess()

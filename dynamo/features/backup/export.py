@@ -119,7 +119,7 @@ class BackupSource:
         return self.coordinator.contents.stream(lookup, stored_version, request.start, request.stop)
 
     async def is_readable(self, request: ContentWanted) -> bool:
-        """Return True if a byte range is readable. Raise `OperationRefused` if the version no longer exists.
+        """Return True if a range is readable. Raise `OperationRefused` if the version is gone.
 
         Reading continues after an error, so that every damaged chunk is queued for repair.
         """

@@ -92,7 +92,7 @@ class Bootstrapper:
                 )
 
     async def _grant_ownership(self, key_id: str) -> None:
-        """Grant the key ownership of all buckets. Raise `UnsupportedFeature` during a rolling upgrade."""
+        """Make the key own all buckets. Raise `UnsupportedFeature` during a rolling upgrade."""
         right = Right(ALL_BUCKETS, key_id, "owner")
         # A key with a different secret may belong to another user who chose the same ID.
         if self._has_configured_key() and await self._is_new(right.entry_name):

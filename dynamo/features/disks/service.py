@@ -154,7 +154,7 @@ class DiskService:
                     request_restart(self.data_dir)
 
     async def change(self, change: DiskChange) -> DiskPlan:
-        """Plan a change, and make it unless it is a dry run. Raise `OperationRefused` or `BadRequest`."""
+        """Make a change, or in a dry run only plan it. Raise `OperationRefused` or `BadRequest`."""
         view = self.kernel.cluster.view
         in_thread = self.kernel.env.in_thread
         self._check_change(change)
@@ -236,7 +236,7 @@ class DiskService:
             )
 
     async def _reject_duplicate(self, folder: str, probe: DiskProbe, disk_list: DiskList) -> None:
-        """Raise `OperationRefused` if a directory duplicates the label of a disk mounted elsewhere."""
+        """Raise `OperationRefused` if a directory has the label of a disk mounted elsewhere."""
         for disk in disk_list.disks:
             if not has_label_of(disk, probe) or disk.folder == folder:
                 continue
@@ -487,7 +487,7 @@ class _PendingChange:
         return self._old_disk is not None and self._old_disk.state == "lost"
 
     def check_loss(self, survey: Survey) -> str:
-        """Return what may be lost with the dead disk. Raise `OperationRefused` unless that is accepted."""
+        """Return what may be lost with the dead disk. Raise `OperationRefused` unless accepted."""
         assert self._old_disk is not None
         loss = survey.describe_loss([self._member_name(self._old_disk)], is_strict=True)
         if loss and not self._change.accept_loss:

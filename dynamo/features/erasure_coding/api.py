@@ -302,8 +302,8 @@ class ErasureCodingApi:
         return self.plans.make_plan(replace(bucket, properties=properties))
 
     async def _require_safe(self, plan: CodePlan) -> None:
-        """Raise `OperationRefused` if a plan is less fault-tolerant than replication, or would fill a
-        disk."""
+        """Raise `OperationRefused` if a plan is less fault-tolerant than replication, or would
+        fill a disk."""
         if plan.is_less_safe:
             reason = f"{describe_risk(plan)} If that is what you want, ask again with force."
             raise OperationRefused(_LESS_SAFE.code, reason)

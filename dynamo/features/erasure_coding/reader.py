@@ -62,7 +62,7 @@ class RecentChunks:
         return self._chunks.get(digest, (None,))[0]
 
     def add(self, digest: bytes, data: bytes) -> None:
-        """Cache a chunk in spare memory for at most `RECENT_TTL_S`, evicting the oldest if needed."""
+        """Cache a chunk in spare memory for up to `RECENT_TTL_S`, evicting the oldest if needed."""
         if digest in self._chunks:
             return
         while self._size >= RECENT_BYTES_MAX or not (memory := self.budget.try_spare(len(data))):

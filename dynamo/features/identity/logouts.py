@@ -47,7 +47,10 @@ class LogoutRegistry:
         return [self._entries[name] for name in names if name in self._entries]
 
     async def add(self, issuer: Issuer, subject: str, now: float) -> None:
-        """End a person's sessions. Raises `UnsupportedFeature`, `OperationRefused` and `QuorumNotMet`."""
+        """End a person's sessions.
+
+        Raises `UnsupportedFeature`, `OperationRefused` and `QuorumNotMet`.
+        """
         self._buckets.require_version(RELEASE_0_7, "Logging out a person needs release 0.7")
         for name in _entry_names(issuer, subject):
             await self._store(name, int(now * 1000))

@@ -140,7 +140,7 @@ class IssuerRegistry:
         return decode_issuer(entry.properties.entry)
 
     async def add_rule(self, rule: TrustRule) -> str:
-        """Store a rule idempotently, and return its ID. Raises `NoSuchKey` and `OperationRefused`."""
+        """Store a rule idempotently, and return its ID. Raises `NoSuchKey`, `OperationRefused`."""
         digest = hashlib.sha256(msgspec.msgpack.encode(rule, order="sorted"))
         if rule.key_id is not None:
             key = is_key_id(rule.key_id) and await self._buckets.read_latest(

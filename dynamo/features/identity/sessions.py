@@ -85,7 +85,10 @@ class SessionManager:
         duration_s: int = DURATION_S,
         policy: str = "",
     ) -> TemporaryCredentials:
-        """Start a session. Raises `AccessDenied`, `BadRequest`, `PolicyError` and `UnsupportedFeature`."""
+        """Start a session.
+
+        Raises `AccessDenied`, `BadRequest`, `PolicyError` and `UnsupportedFeature`.
+        """
         self.require_support()
         if policy:
             check_policy(policy)

@@ -208,7 +208,8 @@ class WebIdentityVerifier:
         if not matching_ids:
             detail = self.explain_mismatch(issuer, claims, role)
         if allowed_ids:
-            detail += f" Valid values of RoleArn: {render_names([role_arn(key_id) for key_id in allowed_ids])}."
+            role_arns = [role_arn(key_id) for key_id in allowed_ids]
+            detail += f" Valid values of RoleArn: {render_names(role_arns)}."
         elif logins:
             detail += " A rule for the admin applies only to the console."
         raise AccessDenied("access_denied", detail)

@@ -56,7 +56,10 @@ class KeptVersions(msgspec.Struct):
     kept: int | None
 
 
-_OLD_VERSIONS_HELP = f'a rule like {{"days": 30}}, with at least 1 day and optionally "kept" from 1 to {NONCURRENT_KEPT_MAX}'
+_OLD_VERSIONS_HELP = (
+    'a rule like {"days": 30}, with at least 1 day '
+    f'and optionally "kept" from 1 to {NONCURRENT_KEPT_MAX}'
+)
 _EXPIRY_HELP = 'a list like [{"prefix": "logs/", "days": 30}], with at least 1 day'
 
 NewOldVersions = Annotated[_OldVersions, Meta(description=_OLD_VERSIONS_HELP)]

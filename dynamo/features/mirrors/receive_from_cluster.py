@@ -269,7 +269,7 @@ class OfferReceiver:
         return ImportUploads(self.coordinator, self.bucket, offer.key, STRICT)
 
     async def _abort_uploads(self, offer: Offer, keep_suffix: str = "") -> None:
-        """Abort the sender's multipart uploads of this version, except ids ending in `keep_suffix`."""
+        """Abort the sender's multipart uploads of a version, except ids ending in `keep_suffix`."""
         sender_digest = _digest(self.request.site, offer.version_id)
         for upload_id in await self._open_uploads(offer).list_uploads():
             if sender_digest in upload_id and not (keep_suffix and upload_id.endswith(keep_suffix)):

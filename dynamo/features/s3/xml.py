@@ -78,8 +78,8 @@ def parse_xml(
 ) -> ElementTree.Element:
     """Parse and validate an XML body, and return its root element without namespaces.
 
-    Raise `S3Error` with the code `error_code` for malformed XML, a wrong root, too many elements, a DTD
-    or a schema violation (`validation.documents`). Unknown elements are recorded for `call`.
+    Raise `S3Error` with the code `error_code` for malformed XML, a wrong root, too many elements, a
+    DTD or a schema violation (`validation.documents`). Unknown elements are recorded for `call`.
     """
     # Estimate attributes by quotes too, because object keys may contain many `=`.
     quotes = body.count(b'"') + body.count(b"'")

@@ -95,7 +95,7 @@ class WebhookRegistry:
         return None
 
     async def store(self, name: str, registration: AllowedWebhook) -> None:
-        """Add a webhook, or replace the one with this name. Raises `UnsupportedFeature`, `QuorumNotMet`."""
+        """Add or replace the named webhook. Raises `UnsupportedFeature`, `QuorumNotMet`."""
         self.buckets.require_version(DEDUPLICATED_RETRIES, "Stored webhooks need release 0.4")
         plaintext = msgspec.json.encode(registration.webhook).decode()
         ciphertext = await self.sealing.seal(WEBHOOK_PREFIX + name, plaintext)

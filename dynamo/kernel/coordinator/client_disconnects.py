@@ -35,8 +35,8 @@ def require_recent_read(
 ) -> Callable[[], bool]:
     """Return a `client_left` callback that also aborts a read-modify-write whose read is too old.
 
-    It raises `NotReady` from `READ_AGE_MAX_S` seconds after `read_at` (by default now), so that a paused
-    process cannot act on stale data.
+    It raises `NotReady` from `READ_AGE_MAX_S` seconds after `read_at` (by default now), so that a
+    paused process cannot act on stale data.
     """
     deadline = (clock.seconds() if read_at is None else read_at) + READ_AGE_MAX_S
 

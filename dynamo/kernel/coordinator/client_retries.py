@@ -70,7 +70,7 @@ class RetryDeduplicator:
         """Return the result of the earlier attempt found in `responses`.
 
         The record is replicated again, since that attempt may have missed its quorum. Raises
-        `Replaced` if it was superseded, and `QuorumNotMet` if its replicas no longer respond.
+        `ResultReplaced` if it was superseded, and `QuorumNotMet` if its replicas no longer respond.
         """
         _require_newest(request, responses.record)
         holders = [

@@ -76,7 +76,7 @@ class WriteRequest(msgspec.Struct, frozen=True):
     def make_result(self, record: Record, acks: Mapping[str, Context], node: str) -> WriteResult:
         """Build the result of a write that the nodes in `acks` stored. `node` issued its dot.
 
-        Raises `Replaced` if this is a retry of a write that has since been superseded.
+        Raises `ResultReplaced` if this is a retry of a write that has since been superseded.
         """
         version: Version | None = None
         if self.draft is not None:

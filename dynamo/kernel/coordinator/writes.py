@@ -76,7 +76,7 @@ class WriteCoordinator:
     async def write(self, request: WriteRequest) -> WriteResult:
         """Store a version or delete a file, and return once W replicas have acknowledged.
 
-        Raises `QuorumNotMet`, `StorageFull`, or `Replaced` for a retry of a superseded write.
+        Raises `QuorumNotMet`, `StorageFull`, or `ResultReplaced` for a retry of a superseded write.
         """
         if self.older_members is not None and self.older_members.would_damage(request):
             await self.older_members.exclude("this kind of file")

@@ -76,8 +76,8 @@ class RollbackDetector:
     ) -> Deferred[None] | None:
         """Start a new actor epoch if a rollback is confirmed or cannot be ruled out.
 
-        `has_silent_peer` means that a live member has not responded. Return a Deferred that fires when the
-        epoch is stored, or None if none is needed.
+        `has_silent_peer` means that a live member has not responded. Return a Deferred that fires
+        when the epoch is stored, or None if none is needed.
         """
         if self.is_renewing or self.is_confirmed:
             return None

@@ -6,8 +6,9 @@ recreates the bucket if necessary (`dynamo.kernel.repair.isolated_files`). The c
 deterministic dots, so duplicates merge.
 
 Timestamps alone are unreliable, so evidence of the partition is required too: a hint, or a flag
-that the coordinator set because it could not reach a majority (`mark_isolated`). Only flagged versions
-recreate a bucket, because a hint can also come from a write that failed during the deletion.
+that the coordinator set because it could not reach a majority (`mark_isolated`). Only flagged
+versions recreate a bucket, because a hint can also come from a write that failed during the
+deletion.
 """
 
 from __future__ import annotations

@@ -48,8 +48,9 @@ class ClusterLoad(Protocol):
 class HedgeTimer(TimeoutQueue):
     """The timer of all hedged requests of one `cost`. `seconds` is their minimum delay.
 
-    `Poll` asks for the actual delay only after that minimum, so fast requests never compute it.
-    For expensive hedges, pass `load`, which rises before the first slow requests have completed.
+    `ScatterGather` asks for the actual delay only after that minimum, so fast requests never
+    compute it. For expensive hedges, pass `load`, which rises before the first slow requests have
+    completed.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
 """Scatter-gather: send requests to several nodes and wait until enough have responded.
 
-`ScatterGather` tracks pending, answered and failed requests. `HedgedRequest` adds hedging: it queries as few
-nodes as possible, and another whenever one fails or is slow.
+`ScatterGather` tracks pending, answered and failed requests. `HedgedRequest` adds hedging: it
+queries as few nodes as possible, and another whenever one fails or is slow.
 """
 
 from __future__ import annotations

@@ -5,7 +5,8 @@ owners, which intersects every write quorum. As in a read, an owner's reply coun
 members with hints for it have replied too.
 
 An owner is not awaited if its replica is corrupt, if it is down and being removed, or if it has
-itself been waiting for this node for `MUTUAL_WAIT_S`. Shorter mutual waits are normal after a restart.
+itself been waiting for this node for `MUTUAL_WAIT_S`. Shorter mutual waits are normal after a
+restart.
 
 Local reads of a record fail until it is repaired. If no owner has it, it stays corrupt until a
 client overwrites or deletes it. Each attempt first reads the device, which may only have misread

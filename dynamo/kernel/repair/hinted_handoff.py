@@ -257,7 +257,7 @@ class HintedHandoff(Task):
             stuck_rows[row] = None
 
     def _track_missing_chunks(self, row: bytes) -> bool:
-        """Track missing chunks of a hint. Return True once they have been so for `MISSING_GRACE_S`."""
+        """Track a hint's missing chunks. Return True if they stay missing for `MISSING_GRACE_S`."""
         now = self.clock.seconds()
         if row not in self._missing_since and len(self._missing_since) >= STUCK_MAX:
             return True
@@ -303,7 +303,7 @@ class HintedHandoff(Task):
     async def _confirm_piece(
         self, replica: Replica, row: bytes, merge: peer_messages.Merge
     ) -> None:
-        """Have the target verify the next chunks of a hint. Raise `_PartialDelivery` if more remain."""
+        """Have the target verify a hint's next chunks. Raise `_PartialDelivery` if more remain."""
         record_id = (merge.bucket_id, merge.key)
         record = merge.record
         context, confirmed_count = self._confirmed_chunks.pop(row, (record.context, 0))

@@ -75,7 +75,7 @@ class IndexRetention(Task):
     """The backlog of pages to touch."""
 
     _finished_scans: int = 0
-    """The number of table scans finished since `_backlog` last grew. Prevents touching pages twice."""
+    """Table scans finished since `_backlog` last grew. Prevents touching pages twice."""
 
     async def step(self) -> bool:
         preloader = self.records.preloader

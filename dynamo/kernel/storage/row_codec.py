@@ -32,10 +32,10 @@ FORMAT = b"\x01"
 ROW_FORMAT = b"\x02"
 """First byte of rows with a checksum."""
 
-CORRUPTED_FORMAT = b"\x03"
+BROKEN_FORMAT = b"\x03"
 """First byte of a `CorruptedRow`."""
 
-SEPARATED_FORMAT = b"\x04"
+APART_FORMAT = b"\x04"
 """Legacy format byte of a record whose bodies are in separate rows."""
 
 PACKED_FORMAT = b"\x05"
@@ -192,7 +192,7 @@ class RecordCodec(RowCodec[Record]):
     """
 
     def __init__(self, table: str) -> None:
-        super().__init__(Record, table, (ROW_FORMAT, SEPARATED_FORMAT, PACKED_FORMAT))
+        super().__init__(Record, table, (ROW_FORMAT, APART_FORMAT, PACKED_FORMAT))
 
     def encode(self, row: bytes, value: Record, row_format: bytes = b"") -> bytes:
         row_record = value
@@ -270,7 +270,7 @@ BODY = RowSeal("bodies")
 RECORD_ROWS = {table: RecordCodec(table) for table in ("records", "held")}
 
 CORRUPTED_ROWS: dict[str, RowCodec[CorruptedRow]] = {
-    table: RowCodec(CorruptedRow, table, (CORRUPTED_FORMAT,)) for table in RECORD_ROWS
+    table: RowCodec(CorruptedRow, table, (BROKEN_FORMAT,)) for table in RECORD_ROWS
 }
 
 HINT: RowCodec[Hint] = RowCodec(Hint, "hints")

@@ -55,7 +55,7 @@ class BatchDecoder(Generic[M]):
             self._decoders[ENVELOPE].append(Decoder(defstruct("Envelope", fields, array_like=True)))
 
     def decode(self, data: bytes) -> tuple[MessageOrigin | None, list[M]]:
-        """Return the sender and the messages in a body. Raises `PeerProtocolError` if it is not valid."""
+        """Return a body's sender and messages. Raises `PeerProtocolError` if it is not valid."""
         format_byte = data[:1]
         first_error = ""
         if format_byte not in self._decoders:

@@ -60,7 +60,7 @@ def encode_statuses(statuses: Sequence[int]) -> bytes:
 
 
 def decode_statuses(peer: str, body: bytes, count: int) -> list[int]:
-    """Decode the response to a batch of `count` chunks. Raise `PeerProtocolError` if it is malformed."""
+    """Decode the response to a batch of `count` chunks. Raise `PeerProtocolError` if malformed."""
     try:
         statuses = _STATUSES.decode(body)
     except msgspec.DecodeError:

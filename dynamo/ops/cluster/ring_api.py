@@ -387,7 +387,7 @@ class RingApi:
     async def _wait_for_start(self, change: Awaitable[Layout]) -> Layout:
         """Wait until a ring change has started, and return the new layout.
 
-        If another change is in progress, raise `OperationRefused` with its status and estimated end.
+        If another change is running, raise `OperationRefused` with its status and estimated end.
         """
         try:
             return await change

@@ -1,8 +1,8 @@
 """A bounded in-memory event log that clients can resume from.
 
-A *notice*, such as a member failure, is kept until there are `NOTICES_MAX` newer ones. A *state* event
-replaces the previous state of the same subject. So the log stays small, and a slow or reconnecting
-client receives each current state once.
+A *notice*, such as a member failure, is kept until there are `NOTICES_MAX` newer ones. A *state*
+event replaces the previous state of the same subject. So the log stays small, and a slow or
+reconnecting client receives each current state once.
 """
 
 from __future__ import annotations

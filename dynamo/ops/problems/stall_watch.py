@@ -23,7 +23,7 @@ class StallWatch:
     _unchanged: dict[str, tuple[UnfinishedWork, int]] = attrs.field(factory=dict)
 
     def poll(self, codes: Collection[str]) -> None:
-        """Examine the tasks. Call this every `CHECK_INTERVAL_S` with the codes of the present problems."""
+        """Examine the tasks. Call this every `CHECK_INTERVAL_S` with the current problem codes."""
         self._unchanged = {
             work.name: (work, self._count_stalled_checks(work) + 1)
             for work in self.runner.list_unfinished()

@@ -1,7 +1,8 @@
 """Streaming parser for HTML forms (RFC 7578).
 
-`MultipartForm` yields parts in order, and the caller must read each before requesting the next. Backpressure
-keeps memory use constant for files of any size. The part count and text field size are limited.
+`MultipartForm` yields parts in order, and the caller must read each before requesting the next.
+Backpressure keeps memory use constant for files of any size. The part count and text field size are
+limited.
 """
 
 from __future__ import annotations

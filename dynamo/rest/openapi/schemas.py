@@ -31,8 +31,8 @@ _STRING_SCHEMAS = {
 class SchemaRegistry:
     """The schemas of one document.
 
-    msgspec must see all types at once, so that each struct is defined once. Therefore `register` returns
-    an empty schema, which `finish` fills.
+    msgspec must see all types at once, so that each struct is defined once. Therefore `register`
+    returns an empty schema, which `finish` fills.
     """
 
     def __init__(self) -> None:
@@ -71,8 +71,8 @@ class SchemaRegistry:
             placeholder.update(_normalize_schema(generated, names))
         return {
             names[key]: _normalize_schema(components[key], names)
-            for key in sorted(keys, key=names.get)
-        }  # type: ignore[arg-type]
+            for key in sorted(keys, key=names.__getitem__)
+        }
 
 
 def format_docstring(docstring: str | None) -> str:

@@ -23,7 +23,7 @@ HOLD_OPEN_S = 30.0
 """How long a timed-out connection stays open if the client does not close it immediately."""
 
 CloseMode = Literal["reset", "close", "hold"]
-"""What to do with a timed-out connection: send RST, send FIN, or leave it open for `HOLD_OPEN_S`."""
+"""How to end a timed-out connection: send RST, send FIN, or leave it open for `HOLD_OPEN_S`."""
 
 IDLE_MAX = 4
 """Maximum number of idle connections per node."""
@@ -99,7 +99,7 @@ class HttpClient:
     ) -> Deferred[Response]:
         """Send `request` to an (IP, port) address. Errors are returned in the `Response`.
 
-        With `head`, no body is expected. After a timeout of `seconds`, `ending` determines how the
+        With `head`, no body is expected. After `timeout_s`, `ending` determines how the
         connection is closed.
         """
         idle_connections = self._idle_connections.setdefault(address, [])

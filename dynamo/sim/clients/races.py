@@ -65,7 +65,7 @@ class RaceScript(PlanBuilder):
     def add_races(
         self, faults: Sequence[PlannedFault], seconds: float, *, links_only: bool
     ) -> None:
-        """Generate races that coincide with `faults`. If `links_only` is set, add no process faults."""
+        """Generate races that coincide with `faults`. If `links_only`, add no process faults."""
         rng = self.rng
         buckets = rng.choices(list(LINEARIZABLE_BUCKETS), BUCKET_WEIGHTS, k=rng.randint(1, 4))
         files = [(bucket, f"f/race{number}") for number, bucket in enumerate(buckets)]

@@ -55,8 +55,9 @@ DAMAGED_TABLE_SHARE = 0.4
 class DiskFaultInjector:
     """Injects disk faults.
 
-    Corruption preferably targets records that have a stale replica (`FaultObserver.has_stale_replica`). A repair that
-    reads too few replicas then loses data, which the oracle detects.
+    Corruption preferably targets records that have a stale replica
+    (`FaultObserver.has_stale_replica`). A repair that reads too few replicas then loses data, which
+    the oracle detects.
     """
 
     def __init__(

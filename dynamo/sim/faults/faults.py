@@ -250,7 +250,7 @@ class FaultInjector:
         self._returning_nodes: list[str] = []
         """Nodes whose network partition has healed, but which no peer has marked as up yet."""
         self._stalled_drives: list[SimulatedDrive] = []
-        """Disks that `heal()` has stalled to delay hinted handoff. `release_disks()` resumes them."""
+        """Disks that `heal()` stalled to delay hinted handoff. `release_disks()` resumes them."""
         self.injected_counts: Counter[str] = Counter()
         """The number of faults that had an effect, by kind."""
 

@@ -1,7 +1,7 @@
 """Simulation of multi-process hosts.
 
-Plans are generated per host; `spread_over_processes` then assigns each request to a process, and each fault to a
-process or a whole host. A `SimulatedSupervisor` manages the non-primary processes.
+Plans are generated per host; `spread_over_processes` then assigns each request to a process, and
+each fault to a process or a whole host. A `SimulatedSupervisor` manages the non-primary processes.
 """
 
 from __future__ import annotations

@@ -123,7 +123,7 @@ class _LinearizationSearch:
         self._required_states = {ABSENT, *(call.required_state for call in calls)}
         self._visited_states: dict[tuple[int, str], list[int]] = {}
         self._earliest_starts = [inf]
-        """Element i is the earliest start time of the operations in `answered[i:]`."""
+        """Element i is the earliest start time of `completed_calls[i:]`."""
         for call in reversed(self.completed_calls):
             self._earliest_starts.append(min(call.started_at, self._earliest_starts[-1]))
         self._earliest_starts.reverse()

@@ -108,7 +108,8 @@ class ListingChecks(FinalChecks):
     ) -> dict[str, str] | None:
         """Return a bucket's ETags by key, with "" for common prefixes.
 
-        Return None if a request fails. If `must_succeed` is set, also report the failure as a violation.
+        Return None if a request fails. If `must_succeed` is set, also report the failure as a
+        violation.
         """
         options = {"limit": str(limit)} if r is None else {"limit": str(limit), "r": str(r)}
         if delimiter:

@@ -1,7 +1,7 @@
 """Tracks when versions reached their owners, and which data disk faults destroyed.
 
-A version stored on all owners must be visible with any R; `ArrivalTimes` determines when that holds.
-`LossTracker` records unavoidable data loss, which the oracle exempts.
+A version stored on all owners must be visible with any R; `ArrivalTimes` determines when that
+holds. `LossTracker` records unavoidable data loss, which the oracle exempts.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ class LossTracker:
     ) -> None:
         """Record the versions restored by a disk rollback, and exempt those already purged.
 
-        `excuse_revived` handles tombstone purges that began before the rollback and complete after it.
+        `excuse_revived` handles tombstone purges that begin before the rollback and end after it.
         """
         self._revived_dots.setdefault((node, row), set()).update(
             {*dots_of(new_record)} - {*dots_of(old_record)}

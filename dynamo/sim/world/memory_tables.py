@@ -1,7 +1,8 @@
 """In-memory tables with snapshots and transactions, for the simulated drive.
 
-As in LMDB (`mdb_env_write_meta`), a commit becomes visible and durable atomically, so `MemoryStore` is
-both what a node sees and what survives a power cut. `SimEngine.pending_commit` holds a commit in flight.
+As in LMDB (`mdb_env_write_meta`), a commit becomes visible and durable atomically, so `MemoryStore`
+is both what a node sees and what survives a power cut. `SimEngine.pending_commit` holds a commit in
+flight.
 
 Snapshots save only overwritten rows, so the cost of a commit does not depend on table size.
 """

@@ -36,7 +36,7 @@ Records = Mapping[str, SavedRecord]
 
 
 class _PageListing(NamedTuple):
-    """The listed records for a new page, starting after the key `after`."""
+    """The listing for a new page, starting after the key `after`."""
 
     after: str
     records: list[SavedRecord]

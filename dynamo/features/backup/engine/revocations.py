@@ -78,7 +78,7 @@ def _fetch_missing(
     known_digests: Collection[int],
     store_segment: Callable[[RevocationSegment], None],
 ) -> Catalog:
-    """Read catalogs until all segments of one are `known_digests`, to which `store_segment` adds.
+    """Read catalogs until one has all segments in `known_digests`, which `store_segment` fills.
 
     Parts of different catalogs could all lack a key that was revoked and created again in between.
     """

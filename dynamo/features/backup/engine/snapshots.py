@@ -147,7 +147,8 @@ class SnapshotBrowser:
                 for _, page in self._list_pages(indexes, first_key, last_prefix)
             }
             if page_presence == {True}:
-                return f"Another snapshot lists these files: use --as-of '{self.format_time(time_ms)}'."
+                as_of = self.format_time(time_ms)
+                return f"Another snapshot lists these files: use --as-of '{as_of}'."
         return "No other snapshot lists them."
 
     def _list_files(self, indexes: Indexes, prefix: str) -> Iterator[str]:

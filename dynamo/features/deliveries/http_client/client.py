@@ -106,8 +106,9 @@ class TargetClient:
         """Return the response, whatever its status. Raise `DeliveryFailed` if there is none.
 
         `path` is encoded and includes the query. `Host` and `Content-Length` are added. A streamed
-        `body` needs `length`, is read with backpressure, and propagates its errors. `response_timeout_s`
-        overrides the response timeout. `requests_ahead` is how many requests the target may serve first.
+        `body` needs `length`, is read with backpressure, and propagates its errors.
+        `response_timeout_s` overrides the response timeout. `requests_ahead` is how many requests
+        the target may serve first.
         """
         connector = self._find_connector()
         fields = _make_headers(connector, headers)

@@ -64,7 +64,7 @@ class TlsCreator:
     def _verify_certificate(
         self, _: Any, certificate: crypto.X509, error_code: int, depth: int, is_ok: int
     ) -> bool:
-        """Return True, or raise `UntrustedCertificate`. pyOpenSSL lets the handshake fail with that error."""
+        """Return True, or raise `UntrustedCertificate`. pyOpenSSL fails the handshake with it."""
         if not is_ok:
             raise UntrustedCertificate(
                 _CAUSES.get(error_code, f"OpenSSL verification error {error_code}.")

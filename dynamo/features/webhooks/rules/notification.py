@@ -33,7 +33,7 @@ MADE_BY = "::made-by"
 """Metadata key that records creation by `Copy` or `Post`. Set only in buckets with webhooks."""
 
 UPLOADED = "::uploaded"
-"""Metadata key that preserves the upload's event (`describe_upload`) when a file is copied in place."""
+"""Metadata key that preserves the upload's event (`describe_upload`) across a copy in place."""
 
 
 class EventRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -2,7 +2,7 @@
 
 A read for a download is *brief*: replicas leave out long lists of chunks
 (`dynamo.kernel.storage.row_summaries`). So it costs the same for a file of any size. A client
-that reads a file in small ranges needs the same names many times, so `ChunkListCache` remembers them.
+that reads a file in small ranges needs the same names many times, so `ChunkListCache` keeps them.
 """
 
 from __future__ import annotations

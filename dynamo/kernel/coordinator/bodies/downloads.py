@@ -8,7 +8,8 @@ them before the first byte is sent. A single chunk is instead held in memory, an
 must be evicted.
 
 `ChunkSender` buffers one chunk and sends it in pieces. Under memory pressure, or if clients stall
-(`ClientStallTimer`), the buffer is evicted and fetched again. A stalled client thus holds only one piece.
+(`ClientStallTimer`), the buffer is evicted and fetched again. A stalled client thus holds only one
+piece.
 """
 
 from __future__ import annotations

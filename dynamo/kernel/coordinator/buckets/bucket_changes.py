@@ -164,7 +164,7 @@ class BucketCoordinator:
 
         An update applies `edit`, which may raise, or else sets `properties`. `created_ms` backdates
         a new bucket. Raises `BucketExists`, `ClientLeft`, `TooManyBuckets`, `SettingsFull`,
-        `QuorumNotMet`, and `Replaced` for a retry whose bucket has since been deleted.
+        `QuorumNotMet`, and `ResultReplaced` for a retry whose bucket has since been deleted.
         """
         deadline = self._make_deadline()
         while True:
@@ -272,7 +272,7 @@ class BucketCoordinator:
         """Delete a bucket's current generation. Its data is retained unless `purge` is set.
 
         `require` checks the current state and may raise. Also raises `ClientLeft`, `NoSuchBucket`,
-        `QuorumNotMet`, and `Replaced` for a retry whose bucket has since been recreated.
+        `QuorumNotMet`, and `ResultReplaced` for a retry whose bucket has since been recreated.
         """
         deadline = self._make_deadline()
         bucket = await self._read_for_change(name, deadline, client_left)

@@ -120,8 +120,8 @@ class MemberVerifier:
     ) -> bool:
         """Return True if a record can be trusted now; otherwise challenge its subject if possible.
 
-        `member`: a known member sent the record. `is_response`: it is a response to this node's request.
-        `may_use_tcp`: the challenge may use TCP.
+        `from_member`: a known member sent the record. `is_response`: it answers this node's
+        request. `may_use_tcp`: the challenge may use TCP.
         """
         record = update.member
         local_record = self._find_record(update.member.name)

@@ -35,8 +35,8 @@ class RingChanges:
     async def leave(self, *, force: bool = False) -> Layout:
         """Start decommissioning this host, and return the new layout.
 
-        `force` allows fewer than N hosts to remain. Raises `OperationRefused` if the change is not possible
-        now, and `NotReady` if there is no consensus in time.
+        `force` allows fewer than N hosts to remain. Raises `OperationRefused` if the change is not
+        possible now, and `NotReady` if there is no consensus in time.
         """
         return await self._propose("leave", [host_of(self.layouts.me.name)], force)
 
@@ -128,7 +128,7 @@ class RingChanges:
     def _guard_roles(
         self, action: Action, hosts: Sequence[str], build_layout: LayoutBuilder
     ) -> LayoutBuilder:
-        """Wrap a layout builder to raise `OperationRefused` if a host's ring role changes meanwhile."""
+        """Wrap a layout builder to raise `OperationRefused` once a host's ring role has changed."""
         initial_layout = previous_layout = self.layouts.layout
         proposed_layout: Layout | None = None
 

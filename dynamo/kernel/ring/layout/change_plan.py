@@ -128,8 +128,8 @@ def members_after(change: RingChange, layout: Layout, joiner: RingMember) -> tup
     If another change is in progress, this one starts from its result. `joiner` has the zone and
     weight that a joining node has configured.
 
-    Raises `NoSuchMember`, `OperationRefused` if a joining node is in the ring already, and `ValueError` if
-    the weight is not valid.
+    Raises `NoSuchMember`, `OperationRefused` if a joining node is in the ring already, and
+    `ValueError` if the weight is not valid.
     """
     members = layout.next_members
     if change.kind == "join":

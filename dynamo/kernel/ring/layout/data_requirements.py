@@ -136,9 +136,9 @@ def owners_without_data(
 ) -> tuple[str, ...]:
     """Return the new owners of the first partition that none of them has pulled, or ().
 
-    `is_up(name)` is False for down members, and `is_synced(name)` is True for those with all their new
-    data. Members in `full_members` have no space to pull. A partition is ignored if each current owner is
-    either down and `removed`, or `full_members` and remains an owner.
+    `is_up(name)` is False for down members, and `is_synced(name)` is True for those with all their
+    new data. Members in `full_members` have no space to pull. A partition is ignored if each
+    current owner is either down and in `removed`, or full and remains an owner.
     """
     for partition, copies in itertools.product(range(ring.partitions), sorted(set(copy_counts))):
         old_owners = ring.owners(partition, copies)
@@ -161,8 +161,8 @@ def find_stale_owners(
 ) -> tuple[str, ...]:
     """Return old owners of a partition that could serve stale strict reads, or ().
 
-    `will_follow(name)` is True if the member will learn of the new ring. A majority that does not still
-    forms a quorum in the old ring. Members in `removed` are never returned.
+    `will_follow(name)` is True if the member will learn of the new ring. A majority that does not
+    still forms a quorum in the old ring. Members in `removed` are never returned.
     """
     for partition, copies in itertools.product(
         range(old_ring.partitions), sorted(set(copy_counts))

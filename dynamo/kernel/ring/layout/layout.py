@@ -384,8 +384,8 @@ def missing_step(
 ) -> MissingStep:
     """Return what a member must still do before the layout can advance, or "".
 
-    `acked_version` is the layout version that the member has acknowledged. `synced_version` is the version for which
-    it holds all data that it should own.
+    `acked_version` is the layout version that the member has acknowledged. `synced_version` is the
+    version for which it holds all data that it should own.
     """
     if layout.stage == "steady":
         return ""

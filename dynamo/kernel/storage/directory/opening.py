@@ -73,8 +73,8 @@ def open_directory(
     """Open the node's storage. Raise `DynamoError` or `OSError` if the node must not start.
 
     If corruption is found later, `on_damage(reason)` is called from any thread, and the next start
-    repairs the store. `has_only_replicas` means that the directory is known to have held the only replicas
-    of some files.
+    repairs the store. `has_only_replicas` means that the directory is known to have held the only
+    replicas of some files.
     """
     opener = _DirectoryOpener(config, Random(os.urandom(32)), has_only_replicas)
     opener.prepare()

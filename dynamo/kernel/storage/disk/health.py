@@ -108,7 +108,7 @@ class DiskHealth:
         return component in self._last_faults
 
     def clear_faults_before(self, component: str, started_at: float) -> None:
-        """Clear a component's errors that predate a successful check, which began at `started_at`."""
+        """Clear a component's errors that predate a successful check begun at `started_at`."""
         if component in self._last_faults and self._last_faults[component][0] < started_at:
             del self._last_faults[component]
 

@@ -75,8 +75,8 @@ class LmdbEngine:
     """An `Engine` on LMDB.
 
     `map_bytes` is the map size, which is chosen automatically by default. Growing commits leave
-    `reserve_bytes` free for deletes, and `preallocated_bytes` are preallocated in case another program
-    fills the disk. `on_damage(reason)` is called from any thread if the file is corrupt.
+    `reserve_bytes` free for deletes, and `preallocated_bytes` are preallocated in case another
+    program fills the disk. `on_damage(reason)` is called from any thread if the file is corrupt.
     """
 
     def __init__(

@@ -32,7 +32,7 @@ def find_mapping(data: memoryview) -> range:
 
 @attrs.define(eq=False, slots=False)
 class DeviceView:
-    """Implements `Engine.view_device`. `cached_view` returns buffers in `mapping`, a map of `path`."""
+    """Implements `Engine.view_device`. `cached_view` returns buffers in the `mapping` of `path`."""
 
     cached_view: LmdbView
     path: str

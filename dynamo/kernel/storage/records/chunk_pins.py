@@ -119,7 +119,7 @@ class ChunkPins:
         return b"" in self._uploads.get(digest, ())
 
     def handle_disk_full(self) -> list[bytes]:
-        """Release pins because the disk is full. Return the chunks to free, or to `retain_pinned` if used.
+        """Release pins on a full disk. Return the chunks to free, or for `retain_pinned` if used.
 
         Downloads lose their pins immediately. Those of unfinished replication expire, since the
         sources still have the chunks. Those of uploads expire unless renewed.

@@ -1,7 +1,7 @@
 """Reference counts of chunks, updated in the same commits as the records.
 
-Counting a huge file in one commit would block other writes for seconds. Above `CHUNKS_PER_JOB` chunks,
-`reference_jobs` counts in small jobs while a *pending list* in `meta` holds the references:
+Counting a huge file in one commit would block other writes for seconds. Above `CHUNKS_PER_JOB`
+chunks, `reference_jobs` counts in small jobs while a *pending list* in `meta` holds the references:
 
 - On a write, the list is counted first. The commit of the record then takes over its references.
 - On a delete, the commit moves the references to a list, and later jobs release them.

@@ -46,7 +46,7 @@ class CommitEffects(msgspec.Struct):
     """Changed owned records, for the commit hooks."""
 
     unindexed_changes: list[RecordChange] = []
-    """The changes that `record_changes` omits: of fallback replicas, and of rows that stay corrupt."""
+    """Changes that `record_changes` omits: of fallback replicas, and of rows that stay corrupt."""
 
     is_pulled: bool = False
     """True if the records come from a partition transfer or disk recovery."""

@@ -1,7 +1,7 @@
 """An in-memory cache of the key ranges in which this node has only dead keys.
 
 Listings fill it (`dynamo.kernel.replica.dead_range_search`), and commits cut changed keys out of it
-before they are acknowledged. A range (`after`, `last`] excludes its first bound, as scans do.
+before they are acknowledged. A range (`after`, `last_key`] excludes its first bound, as scans do.
 """
 
 from __future__ import annotations

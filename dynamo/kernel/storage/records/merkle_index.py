@@ -3,8 +3,8 @@
 There is one tree per partition and replication factor, because both determine a key's owners.
 
 `start` loads the stored trees (`stored_trees`) and adds the unflushed entries of the key index. If
-the stored trees are unusable, `rebuild_step` rebuilds them from table `places`, and `save_rebuilt` saves them.
-The key index must not be flushed meanwhile, so that no key is counted twice or missed.
+the stored trees are unusable, `rebuild_step` rebuilds them from table `places`, and `save_rebuilt`
+saves them. The key index must not be flushed meanwhile, so that no key is counted twice or missed.
 """
 
 from __future__ import annotations
@@ -53,8 +53,8 @@ class MerkleIndex:
         self._skipped_keys: frozenset[bytes] = frozenset()
         """Rows of `places` that the rebuild skips, because `start` added newer entries."""
         self._rebuilt_sums: TreeSums | None = None
-        """The leaves that a rebuild has computed from the flushed index rows, kept until `save_rebuilt`
-        saves them."""
+        """The leaves that a rebuild has computed from the flushed index rows, kept until
+        `save_rebuilt` saves them."""
         self.is_stored = False
         """True once the trees were loaded from disk or saved there."""
 

@@ -278,7 +278,10 @@ class RecordReader:
     def read_owned_and_held(
         self, bucket_id: bytes, key: bytes, *, with_body: bool = True
     ) -> tuple[Record, Record, tuple[str, ...]]:
-        """Return a key's owned record, fallback replica and hint targets. `with_body` adds content."""
+        """Return a key's owned record, fallback replica and hint targets.
+
+        `with_body` adds the content.
+        """
         view = self.engine.view()
         row = row_keys.row_key(bucket_id, key)
         owned = load_row(view, RECORDS, row, key)

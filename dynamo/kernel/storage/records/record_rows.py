@@ -33,7 +33,7 @@ from dynamo.kernel.storage.records import (
 from dynamo.kernel.storage.records.chunk_references import update_references
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.row_codec import (
-    CORRUPTED_FORMAT,
+    BROKEN_FORMAT,
     CORRUPTED_ROWS,
     PACKED_FORMAT,
     RECORD_ROWS,
@@ -111,7 +111,7 @@ def read_stored(view: View, table: str, bucket_id: bytes, key: bytes) -> StoredR
 def decode_stored(table: str, row: bytes, data: bytes) -> StoredRecord:
     """Decode a record row, flagging corruption instead of raising."""
     try:
-        if data[:1] == CORRUPTED_FORMAT:
+        if data[:1] == BROKEN_FORMAT:
             corrupted_row = CORRUPTED_ROWS[table].decode(row, data)
             return StoredRecord(
                 corrupted_row.known,

@@ -161,8 +161,9 @@ class RecordStore(RecordReader):
 
         For a delete, `draft` is None, and `write` and `author` are its idempotency key and author.
         Without `context`, the write supersedes all local versions and the dots in `claims`. Unless
-        `is_owner`, it is stored as a fallback replica. The owners in `missed_by` get hints. `on_written`
-        is called inside the commit with the record and actor, and may raise to undo the write.
+        `is_owner`, it is stored as a fallback replica. The owners in `missed_by` get hints.
+        `on_written` is called inside the commit with the record and actor, and may raise to undo
+        the write.
 
         Fails with `Corrupt` if the stored record is corrupt and may still be repaired.
         """

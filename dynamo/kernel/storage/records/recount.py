@@ -52,7 +52,7 @@ class Recount:
         self._engine = engine
         self._request = engine.view().get("meta", actor_epochs.RECOUNT_REQUEST)
         self.surplus: dict[bytes, int] = {}
-        """The chunks that `apply_corrections` changes next, and by how much each count is too high."""
+        """The chunks that `apply_corrections` changes next, and the excess of each count."""
         self.is_complete = False
         """True if the next `apply_corrections` is the last one."""
         self._changes = ChangedRows(SCANNED_TABLES)
@@ -74,7 +74,7 @@ class Recount:
         self._engine.track_changes(None)
 
     def step(self) -> bool:
-        """Read some rows, in any thread. Return False when it is time to commit `apply_corrections`.
+        """Read some rows, in any thread. Return False when `apply_corrections` must be committed.
 
         Raises `Corrupt` if a record is corrupt. Its chunks would otherwise be freed as unused.
         """

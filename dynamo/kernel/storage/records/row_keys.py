@@ -32,7 +32,7 @@ def row_key(base: bytes, key: bytes) -> bytes:
 
 
 def put_markers(txn: Transaction, table: str, base: bytes, key: bytes) -> bytes:
-    """Write the marker rows that `walk_keys` needs to find a long key. Return the row key of `key`."""
+    """Write the marker rows that `walk_keys` needs to find a long key. Return its row key."""
     while len(key) > SEGMENT_BYTES:
         marker = base + key[:SEGMENT_BYTES] + MARKER_BYTE
         if txn.get(table, marker) is None:
@@ -104,7 +104,7 @@ class NestedRanges:
 def walk_tables(
     view: View, tables: Sequence[str], base: bytes, start: bytes
 ) -> Iterator[tuple[bytes, dict[str, bytes]]]:
-    """Like `walk_keys`, but yield each key of several tables once, with its values in their order."""
+    """Like `walk_keys`, but yield each key of several tables once, with its values in order."""
     walks = [zip(walk_keys(view, table, base, start), repeat(table)) for table in tables]
     for key, group in groupby(merge(*walks, key=lambda item: item[0][0]), lambda item: item[0][0]):
         yield key, {table: value for (_, value), table in group}

@@ -155,7 +155,8 @@ class RowRepair:
     ) -> Deferred[None]:
         """Replace a key's corrupt rows with `record`, merged from a quorum of other nodes.
 
-        Fails with `MissingChunks`, changing nothing, if a chunk is neither here nor in `lost_chunks`.
+        Fails with `MissingChunks`, changing nothing, if a chunk is neither here nor in
+        `lost_chunks`.
         """
 
         def job(txn: Transaction, effects: CommitEffects) -> None:

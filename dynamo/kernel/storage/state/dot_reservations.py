@@ -80,8 +80,9 @@ class DotReserver:
     ) -> ReserveReply:
         """Reserve a dot for a write. An empty `write_id` means a delete, which needs no dot.
 
-        `context` is the client's causal context, or None to supersede all local versions. `peer_record` is
-        the other owners' record, if this node has lost its own. Call only after `persist_marker` has fired.
+        `context` is the client's causal context, or None to supersede all local versions.
+        `peer_record` is the other owners' record, if this node has lost its own. Call only after
+        `persist_marker` has fired.
 
         Raise `NoSuchBucket`, `Corrupt` or `Overloaded`. On `UnissuedDot`, the caller must await
         `renew_epoch` and retry.

@@ -78,8 +78,8 @@ class LayoutStore:
     ) -> Deferred[bool]:
         """Persist a decided layout. The result is False unless it is newer than the stored one.
 
-        `needs_refill`: the node now owns keys whose data it may lack. `out`: it is no longer a member.
-        `forgot`: it is an existing member that lost its votes with its disk.
+        `needs_refill`: the node now owns keys whose data it may lack. `has_left`: it is no longer a
+        member. `has_lost_votes`: it is an existing member that lost its votes with its disk.
         """
 
         @frees_space
