@@ -15,7 +15,8 @@ LIVE := tests/live tests/browser
 # `make CONSTRAINTS=/dev/null` installs the newest versions that setup.py allows.
 CONSTRAINTS ?= constraints.txt
 INSTALL := -m pip install --quiet --disable-pip-version-check --config-settings editable_mode=compat
-PYTEST = -m pytest --durations=10 $(if $(CENSUS),--census=$(CENSUS))
+# `make SCRATCH=/dev/shm/tests` keeps the files of the tests in that existing folder.
+PYTEST = -m pytest --durations=10 $(CENSUS:%=--census=%) $(SCRATCH:%=--basetemp=%/$@)
 # One worker runs a whole file, in order. Tests that share a cluster thus always find the same state.
 BY_FILE := -n auto --dist loadfile --no-loadscope-reorder
 # jemalloc with huge pages, if it is installed, speeds up simulated clusters. Live tests do not use

@@ -17,12 +17,10 @@ from random import Random
 
 import pytest
 import pytest_twisted
-from twisted.internet.task import deferLater
 
 from dynamo.features.multicore.forwarding.sender import LATE_S, RESTART_WAIT_S
 from tests.support.processes import (
     ASK_S,
-    POLL_S,
     START_S,
     Client,
     Cluster,
@@ -46,7 +44,7 @@ class Writers(RunningClients):
     """
 
     def __init__(self, cluster: Cluster, nodes: list[str], prefix: str = "") -> None:
-        super().__init__(6)
+        super().__init__(6, background_pause_s=0.2)
         self._prefix = prefix
         self._cluster, self._nodes = cluster, nodes
         self.sound = set(nodes)
@@ -81,7 +79,7 @@ class Writers(RunningClients):
             except NoAnswer as error:
                 if node in self.sound:
                     self.faults.append(str(error))
-            await deferLater(reactor, POLL_S)
+            await self._pause()
 
     async def check(self, node: str) -> None:
         """Stop, and find all acknowledged files through a node."""

@@ -6,8 +6,9 @@ import json
 import random
 import re
 import signal
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from shutil import rmtree
 from typing import Any
@@ -36,6 +37,7 @@ BUSY = ("plain", "strict", "latest")
 SECRET = "Vq3kX8tLw2ZpR7mC5hYb9NdJ4sGf6AeU"
 SIZES = {"one": 1_100_000}
 """The files of this bucket have two chunks."""
+VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 
 FILE = "/v1/buckets/asked/objects/a%2Fb"
 REQUESTS: list[tuple[str, str, bytes | None, dict[str, str]]] = [
@@ -73,7 +75,7 @@ class Upgrade:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self.load = CheckedLoad(cluster, BUSY)
+        self.load = CheckedLoad(cluster, BUSY, background_pause_s=0.2)
         self.files = self.load.files
         self.contexts: dict[str, str] = {}
         """Tokens that clients have kept, by the path of their file."""
@@ -243,26 +245,71 @@ async def running(
         await cluster.close()
 
 
-@pytest.mark.parametrize("secret", [None, pytest.param(SECRET, id="secret")])
+async def upgrade_all(
+    upgrade: Upgrade, release: Release, upgrade_node: Callable[[str], Awaitable[None]]
+) -> None:
+    """Call `upgrade_node` for each node, and check the responses before, halfway and after."""
+    before = await upgrade.describe_answers("n1")
+    await upgrade.use_conditions(release)
+    for name in NAMES[:2]:
+        await upgrade_node(name)
+    await upgrade.store("between")
+    await upgrade.change_buckets()
+    await upgrade.use_conditions(release)
+    assert before - await upgrade.describe_answers("n1") == set()
+    for name in NAMES[2:]:
+        await upgrade_node(name)
+    await upgrade.use_contexts()
+    await upgrade.use_conditions(release)
+    assert before - await upgrade.describe_answers("n1") == set()
+
+
 @each_release()
 @pytest_twisted.ensureDeferred
-async def test_clients_do_not_notice_an_upgrade(
-    tmp_path: Path, release: Release, secret: str | None
+async def test_clients_do_not_notice_an_upgrade(tmp_path: Path, release: Release) -> None:
+    async with running(tmp_path, release.code) as upgrade:
+        await upgrade_all(upgrade, release, partial(upgrade.restart, code=ROOT))
+
+
+@each_release()
+@pytest_twisted.ensureDeferred
+async def test_clients_and_s3_uploads_do_not_notice_an_upgrade_with_a_secret(
+    tmp_path: Path, release: Release
 ) -> None:
-    async with running(tmp_path, release.code, secret) as upgrade:
-        before = await upgrade.describe_answers("n1")
-        await upgrade.use_conditions(release)
-        for name in NAMES[:2]:
+    """Each multipart upload begins before a node's upgrade, and ends after it."""
+    has_s3 = release != FIRST
+    ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
+    own = {name: {"listen": {"s3": f"127.0.0.1:{port}"}} for name, port in ports.items()}
+    versions: dict[str, bytes] = {}
+
+    async with running(tmp_path, release.code, SECRET, own if has_s3 else None) as upgrade:
+
+        async def s3(node: str, method: str, path: str, body: bytes = b"") -> Answer:
+            url = f"http://127.0.0.1:{ports[node]}/kept{path}"
+            answer = await upgrade.cluster.client.ask(method, url, body or None)
+            assert answer.status == 200, (node, method, path, answer.body)
+            return answer
+
+        async def upgrade_during_upload(name: str) -> None:
+            begun = (await s3(name, "POST", "/k?uploads")).body.decode()
+            upload = f"/k?uploadId={re.findall('<UploadId>(.*)</UploadId>', begun)[0]}"
+            body = random.Random(name).randbytes(1_500_000)
+            etag = (await s3("n4", "PUT", f"{upload}&partNumber=1", body)).headers["etag"]
             await upgrade.restart(name, ROOT)
-        await upgrade.store("between")
-        await upgrade.change_buckets()
-        await upgrade.use_conditions(release)
-        assert before - await upgrade.describe_answers("n1") == set()
-        for name in NAMES[2:]:
-            await upgrade.restart(name, ROOT)
-        await upgrade.use_contexts()
-        await upgrade.use_conditions(release)
-        assert before - await upgrade.describe_answers("n1") == set()
+            part = f"<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
+            parts = f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode()
+            versions[(await s3(name, "POST", upload, parts)).headers["x-amz-version-id"]] = body
+            for node in NAMES:
+                assert (await s3(node, "GET", "/k")).body == body
+                for version, kept in versions.items():
+                    assert (await s3(node, "GET", f"/k?versionId={version}")).body == kept
+
+        if has_s3:
+            await s3("n1", "PUT", "")
+            await s3("n2", "PUT", "?versioning", VERSIONING)
+            await upgrade_all(upgrade, release, upgrade_during_upload)
+        else:
+            await upgrade_all(upgrade, release, partial(upgrade.restart, code=ROOT))
 
 
 @each_release()
@@ -365,42 +412,6 @@ async def test_conditional_writes_wait_for_the_full_upgrade_and_bar_downgrade(
         assert (await cluster.ask("n4", "GET", path)).status == 503
         n4.kill()
         await upgrade.start(n4, ROOT)
-
-
-@each_release(since=SECOND.protocol)
-@pytest_twisted.ensureDeferred
-async def test_versions_and_parts_of_s3_survive_an_upgrade(
-    tmp_path: Path, release: Release
-) -> None:
-    """Each upload begins before a node's upgrade, and ends after it."""
-    ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
-    own = {name: {"listen": {"s3": f"127.0.0.1:{port}"}} for name, port in ports.items()}
-    versions: dict[str, bytes] = {}
-
-    async with running(tmp_path, release.code, SECRET, own) as upgrade:
-
-        async def s3(node: str, method: str, path: str, body: bytes = b"") -> Answer:
-            url = f"http://127.0.0.1:{ports[node]}/kept{path}"
-            answer = await upgrade.cluster.client.ask(method, url, body or None)
-            assert answer.status == 200, (node, method, path, answer.body)
-            return answer
-
-        await s3("n1", "PUT", "")
-        keep = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
-        await s3("n2", "PUT", "?versioning", keep)
-        for name in NAMES:
-            begun = (await s3(name, "POST", "/k?uploads")).body.decode()
-            upload = f"/k?uploadId={re.findall('<UploadId>(.*)</UploadId>', begun)[0]}"
-            body = random.Random(name).randbytes(1_500_000)
-            etag = (await s3("n4", "PUT", f"{upload}&partNumber=1", body)).headers["etag"]
-            await upgrade.restart(name, ROOT)
-            part = f"<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
-            parts = f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode()
-            versions[(await s3(name, "POST", upload, parts)).headers["x-amz-version-id"]] = body
-            for node in NAMES:
-                assert (await s3(node, "GET", "/k")).body == body
-                for version, kept in versions.items():
-                    assert (await s3(node, "GET", f"/k?versionId={version}")).body == kept
 
 
 @pytest_twisted.ensureDeferred

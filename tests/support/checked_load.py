@@ -6,23 +6,22 @@ import random
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from twisted.internet.task import deferLater
-
-from tests.support.processes import Answer, Cluster, NoAnswer, reactor, until
-from tests.support.running_clients import RunningClients
+from tests.support.processes import Answer, Cluster, NoAnswer, until
+from tests.support.running_clients import PAUSE_S, RunningClients
 
 FILES = 12
 """Files that each client writes, replaces and deletes again and again."""
 SIZES = (0, 300, 3_000, 60_000, 200_000)
-PAUSE_S = 0.05
 
 
 class CheckedLoad(RunningClients):
     """One client for each bucket. It reads through one node, and writes with that context through
     another."""
 
-    def __init__(self, cluster: Cluster, buckets: Sequence[str]) -> None:
-        super().__init__(len(buckets))
+    def __init__(
+        self, cluster: Cluster, buckets: Sequence[str], background_pause_s: float = PAUSE_S
+    ) -> None:
+        super().__init__(len(buckets), background_pause_s)
         self._cluster, self._buckets = cluster, buckets
         self._open: Counter[str] = Counter()
         self.nodes = list(cluster.nodes)
@@ -64,7 +63,7 @@ class CheckedLoad(RunningClients):
             else:
                 self.files[path] = rng.randbytes(rng.choice(SIZES))
                 await self._ask(rng, "PUT", path, 200, self.files[path], context)
-            await deferLater(reactor, PAUSE_S)
+            await self._pause()
 
     async def _ask(
         self,

@@ -6,8 +6,11 @@ from abc import ABC, abstractmethod
 from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.task import deferLater
 
-from tests.support.processes import until
+from tests.support.processes import reactor, until
+
+PAUSE_S = 0.05
 
 
 class RunningClients(ABC):
@@ -17,8 +20,11 @@ class RunningClients(ABC):
     of the `faults` or when `_stopping` is true.
     """
 
-    def __init__(self, count: int) -> None:
+    def __init__(self, count: int, background_pause_s: float = PAUSE_S) -> None:
+        """`background_pause_s` is the pause of each client while no test waits in `more`."""
         self._count = count
+        self._background_pause_s = background_pause_s
+        self._goal = 0
         self._stopping = False
         self._running: Deferred[Any] | None = None
         self.faults: list[str] = []
@@ -30,7 +36,7 @@ class RunningClients(ABC):
 
     async def more(self, requests: int) -> None:
         """Wait until so many more requests were answered."""
-        goal = self.requests + requests
+        goal = self._goal = self.requests + requests
 
         async def look() -> bool:
             return self.requests >= goal or bool(self.faults)
@@ -42,6 +48,10 @@ class RunningClients(ABC):
         self._stopping = True
         assert self._running is not None
         await self._running
+
+    def _pause(self) -> Deferred[None]:
+        is_awaited = self.requests < self._goal
+        return deferLater(reactor, PAUSE_S if is_awaited else self._background_pause_s)
 
     @abstractmethod
     async def _client(self, number: int) -> None: ...
