@@ -18,7 +18,7 @@ from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.replication import ReplicaFanOut
 from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
 from dynamo.kernel.model.record import EMPTY, Context, Record
-from dynamo.kernel.quorum.poll import ScatterGather
+from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.replica.transfer import store_with_chunks
 from dynamo.kernel.wire.message import PeerReply

@@ -16,7 +16,7 @@ from dynamo.kernel.coordinator.bodies.downloads import CHUNK_HEDGE_DELAY_S, Chun
 from dynamo.kernel.model.chunk_spans import ChunkSpan
 from dynamo.kernel.model.formats.fragments import Cut
 from dynamo.kernel.model.record import RecordId, Version
-from dynamo.kernel.quorum.poll import HedgedRequest
+from dynamo.kernel.quorum.scatter_gather import HedgedRequest
 from dynamo.runtime.outcomes import gather_results
 
 

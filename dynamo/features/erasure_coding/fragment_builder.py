@@ -20,7 +20,7 @@ from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.stripes import StripeChunk, StripeCoder
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.quorum.poll import ScatterGather
+from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import fragment_rows

@@ -24,7 +24,7 @@ from dynamo.kernel.coordinator.replica_selector import ReplicaSelector
 from dynamo.kernel.model.chunk_spans import ChunkSpan
 from dynamo.kernel.model.formats.fragments import Cut
 from dynamo.kernel.model.record import RecordId
-from dynamo.kernel.quorum.poll import HedgedRequest, ScatterGather
+from dynamo.kernel.quorum.scatter_gather import HedgedRequest, ScatterGather
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.redundancy.rules.shards import count_spare, group_shards
 from dynamo.kernel.replica.transfer import FetchChunk

@@ -23,7 +23,7 @@ from dynamo.features.erasure_coding.rules.tail_split import cut_stripe, longest_
 from dynamo.kernel.coordinator.bodies.downloads import CHUNK_HEDGE_DELAY_S
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.model.formats.fragments import Cut, Fragment
-from dynamo.kernel.quorum.poll import ScatterGather
+from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.storage.disk.chunks import digest_of, verify_digest
 from dynamo.runtime.memory_budget import MemoryLease

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId, join_contexts
-from dynamo.kernel.quorum.poll import ScatterGather
+from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.kernel.wire.peer_messages import Read, ReadReply
 
 

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import QuorumNotMet, StorageFull
 from dynamo.kernel.coordinator.replication import ReplicationContext
-from dynamo.kernel.quorum.poll import HedgedRequest
+from dynamo.kernel.quorum.scatter_gather import HedgedRequest
 from dynamo.kernel.ring.preference_list import PreferenceList
 
 

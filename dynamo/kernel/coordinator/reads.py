@@ -24,8 +24,8 @@ from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replication import WRITE_HEDGE_DELAY_S, ReplicationContext
 from dynamo.kernel.model.record import EMPTY, Record, RecordId, Version
 from dynamo.kernel.quorum.counting import NO_NODES, ReadTally, Verdict
-from dynamo.kernel.quorum.poll import ScatterGather
 from dynamo.kernel.quorum.retry_budget import INTERVAL_MIN_S
+from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.storage.records.record_reader import PrefetchedRead

@@ -35,8 +35,8 @@ from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.quorum.counting import WriteTally
 from dynamo.kernel.quorum.hedging import JITTER_S, HedgeTimer, overdue_after_s
 from dynamo.kernel.quorum.latency import DELAY_MAX_S, DISK_COST, LOOKUP_COST
-from dynamo.kernel.quorum.poll import HedgedRequest, ScatterGather
 from dynamo.kernel.quorum.retry_budget import RetryBudget
+from dynamo.kernel.quorum.scatter_gather import HedgedRequest, ScatterGather
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.transfer import deliver_record, notify_with_retries
 from dynamo.kernel.ring.preference_list import PreferenceList, Target

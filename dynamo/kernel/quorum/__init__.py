@@ -1,4 +1,4 @@
-"""Quorum primitives: scatter-gather requests (`poll`) and counting towards R and W (`counting`).
+"""Quorum primitives: parallel requests (`scatter_gather`) and counting to R and W (`counting`).
 
 `latency` estimates each peer's response time, and `round_trip` the network's part of it. `hedging`
 decides when a slow request is sent to another node.

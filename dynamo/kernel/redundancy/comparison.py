@@ -16,7 +16,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.errors import Corrupt, DynamoError
 from dynamo.kernel.model.record import Record, RecordId
-from dynamo.kernel.quorum.poll import ScatterGather
+from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.kernel.repair.anti_entropy import BATCH, AntiEntropy
 from dynamo.kernel.repair.partition_sync import PartitionSync
 from dynamo.kernel.ring.recovery import Pair

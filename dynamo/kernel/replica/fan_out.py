@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.quorum.poll import ScatterGather
+from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.kernel.wire.message import PeerRequest, Reply
 
 T = TypeVar("T")

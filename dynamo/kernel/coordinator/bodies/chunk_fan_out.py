@@ -28,7 +28,7 @@ from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.quorum.counting import JointQuorum, describe_faults
 from dynamo.kernel.quorum.hedging import overdue_after_s
 from dynamo.kernel.quorum.latency import LOOKUP_COST
-from dynamo.kernel.quorum.poll import ScatterGather
+from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.kernel.replica.transfer import (
     QUERY_DIGESTS_MAX,
     FetchChunk,

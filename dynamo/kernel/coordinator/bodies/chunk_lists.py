@@ -19,7 +19,7 @@ from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.chunk_spans import ChunkList, chunks_in
 from dynamo.kernel.model.record import RecordId, Version
-from dynamo.kernel.quorum.poll import HedgedRequest
+from dynamo.kernel.quorum.scatter_gather import HedgedRequest
 from dynamo.kernel.storage.row_summaries import PAGE_CHUNKS
 from dynamo.kernel.wire.peer_messages import ChunkListRead, Read
 

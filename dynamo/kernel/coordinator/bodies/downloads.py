@@ -26,7 +26,7 @@ from dynamo.errors import MissingChunks
 from dynamo.kernel.coordinator.replica_selector import ReplicaSelector
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.chunk_spans import ChunkSpan, ChunkSpans
-from dynamo.kernel.quorum.poll import HedgedRequest
+from dynamo.kernel.quorum.scatter_gather import HedgedRequest
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.storage.disk.chunks import CACHED_END
 from dynamo.kernel.wire.peer_messages import ChunksKeep

@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.errors import DynamoError
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.layout.progress import LayoutProgress
-from dynamo.kernel.quorum.poll import ScatterGather
+from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.layout.paxos import (
     NO_BALLOT,

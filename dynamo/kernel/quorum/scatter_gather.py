@@ -7,6 +7,7 @@ queries as few nodes as possible, and another whenever one fails or is slow.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Sequence, Set
+from enum import Enum, auto
 from math import inf
 from typing import Generic, TypeVar
 
@@ -27,6 +28,22 @@ K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
 
 log = make_logger()
+
+
+class Phase(Enum):
+    """The state of a `ScatterGather`. Another wait may begin after one is over."""
+
+    NEW = auto()
+    """No wait has begun. Requests may already be pending."""
+    WAITING = auto()
+    """A wait is in progress, and no client request is charged for it."""
+    CHARGING = auto()
+    """A wait is in progress, and is charged to a client request's latency trace."""
+    OVER = auto()
+    """The last wait has ended. Responses are still recorded, but errors query no further node."""
+
+
+_WAITING_PHASES = (Phase.WAITING, Phase.CHARGING)
 
 
 class ScatterGather(Generic[K, T]):
@@ -55,9 +72,7 @@ class ScatterGather(Generic[K, T]):
         self.responses: dict[K, T] = {}
         self.errors: dict[K, BaseException] = {}
         """The errors of failed requests, in arrival order."""
-        self.is_over = False
-        """True after a wait has ended."""
-        self._is_waiting = False
+        self._phase = Phase.NEW
         self._is_enough: Callable[[], bool] | None = None
         self._waiter: Deferred[None] | None = None
         self._timer: IDelayedCall | Timeout | None = None
@@ -65,8 +80,6 @@ class ScatterGather(Generic[K, T]):
         self._hook_depth = 0
         """Nesting depth of hook calls. A request that a hook sends may complete synchronously."""
         self._timeline = timeline.current.get()
-        self._is_awaited = False
-        """True while this wait is charged to a client request's latency trace."""
         self._current_key: K | None = None
         """The request whose completion is being handled."""
 
@@ -88,12 +101,12 @@ class ScatterGather(Generic[K, T]):
 
     def begin(self, timeout_s: float = inf) -> None:
         """Start waiting without a Deferred. `finish` is called when the wait ends."""
-        self._is_waiting = True
-        self.is_over = False
+        if self._phase not in _WAITING_PHASES:
+            self._phase = Phase.WAITING
         self.advance()
-        if self._is_waiting:
-            if self._timeline is not None and not self._is_awaited:
-                self._is_awaited = True
+        if self._phase in _WAITING_PHASES:
+            if self._timeline is not None and self._phase is Phase.WAITING:
+                self._phase = Phase.CHARGING
                 self._timeline.begin(self)
             self._wait_started_at = self._hedged_at = self.clock.seconds()
             self._deadline = self._wait_started_at + timeout_s
@@ -103,12 +116,17 @@ class ScatterGather(Generic[K, T]):
 
     def advance(self) -> None:
         """End the wait if it is satisfied; otherwise query another node if nothing is pending."""
-        while self._is_waiting and not self._hook_depth:
+        while self._phase in _WAITING_PHASES and not self._hook_depth:
             is_enough = self.is_enough() if self._is_enough is None else self._is_enough()
             if is_enough or not (self.pending or self.query_next()):
                 self._end()
             elif self.pending:
                 return
+
+    @property
+    def is_over(self) -> bool:
+        """True after a wait has ended, until the next begins."""
+        return self._phase is Phase.OVER
 
     @property
     def category(self) -> str:
@@ -125,8 +143,8 @@ class ScatterGather(Generic[K, T]):
 
     def release_request(self) -> None:
         """Record that the client no longer waits, and stop charging its request trace."""
-        if self._timeline is not None and self._is_awaited:
-            self._is_awaited = False
+        if self._timeline is not None and self._phase is Phase.CHARGING:
+            self._phase = Phase.WAITING
             self._timeline.end(self)
 
     def describe_failures(self) -> str:
@@ -192,7 +210,7 @@ class ScatterGather(Generic[K, T]):
             log.failure("Internal error while handling a peer's response")
         finally:
             self._hook_depth -= 1
-        if self._is_waiting:
+        if self._phase in _WAITING_PHASES:
             self.advance()
         self._current_key = None
 
@@ -263,8 +281,7 @@ class ScatterGather(Generic[K, T]):
     def _stop(self, _: object = None) -> None:
         self.release_request()
         timer = self._timer
-        self._is_waiting = False
-        self.is_over = True
+        self._phase = Phase.OVER
         self._timer = self._waiter = self._is_enough = None
         if timer is not None:
             timer.cancel()

@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
 from dynamo.errors import NotReady
-from dynamo.kernel.quorum.poll import HedgedRequest, ScatterGather
+from dynamo.kernel.quorum.scatter_gather import HedgedRequest, ScatterGather
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 
 PACE_S, LIMIT_S = 1.0, 100.0
