@@ -55,8 +55,8 @@ class AdmissionLimit:
         self.lagged_at = -inf
         """When the reactor was last too busy to run the queue on time."""
 
-    @property
-    def is_starved(self) -> bool:
+    def check_starved(self) -> bool:
+        """Check for a process pause, and return True if there was one recently."""
         return self._since_pause_s() < STARVED_S
 
     def add(self, request: Request, now: float) -> None:
@@ -66,16 +66,16 @@ class AdmissionLimit:
         """Return how many more requests may start."""
         while self._completions and self._completions[0] < now - TARGET_S:
             self._completions.popleft()
-        if len(self._in_flight) >= self.value:
+        if len(self._in_flight) >= self.compute():
             is_lagging = now - self.lagged_at < TARGET_S
             self._remove_completed(now, is_lagging)
             if not is_lagging and self._congestion_s() < TARGET_S:
                 self._in_flight.clear()
-        return max(0, self.value - len(self._in_flight))
+        return max(0, self.compute() - len(self._in_flight))
 
-    @property
-    def value(self) -> int:
-        return max(STARVED_LIMIT_MIN if self.is_starved else LIMIT_MIN, len(self._completions))
+    def compute(self) -> int:
+        """Check for a process pause, and return the current limit."""
+        return max(STARVED_LIMIT_MIN if self.check_starved() else LIMIT_MIN, len(self._completions))
 
     def _remove_completed(self, now: float, is_lagging: bool) -> None:
         stuck_s = REQUEST_S if is_lagging else STUCK_S

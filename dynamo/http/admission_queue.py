@@ -68,19 +68,19 @@ class AdmissionQueue:
         """The time for which the oldest request has waited."""
         return self._clock.seconds() - next(iter(self.waiting)).queued_at if self.waiting else 0.0
 
-    @property
-    def limit(self) -> int:
-        """The number of queued requests that may run at once on a busy cluster."""
-        return self._limit.value
+    def compute_limit(self) -> int:
+        """Return the number of queued requests that may run at once on a busy cluster."""
+        return self._limit.compute()
 
-    @property
-    def is_needed(self) -> bool:
-        """True if a new request has to queue."""
-        return self._is_scheduled or self._is_busy()
+    def check_needed(self) -> bool:
+        """Return True if a new request has to queue. This may detect a process pause."""
+        return self._is_scheduled or self._check_busy()
 
-    def _is_busy(self) -> bool:
+    def _check_busy(self) -> bool:
         running = len(self._running)
-        return running >= DIRECT_MAX or (running >= STARVED_LIMIT_MIN and self._limit.is_starved)
+        return running >= DIRECT_MAX or (
+            running >= STARVED_LIMIT_MIN and self._limit.check_starved()
+        )
 
     def add(self, request: Request, start: StartRequest) -> None:
         """Call `start(request)` in a later reactor iteration, or refuse the request."""
@@ -113,7 +113,7 @@ class AdmissionQueue:
             self._return_delayed(now)
             for _ in range(min(len(self.waiting), free_slots, TURN_REQUESTS_MAX)):
                 self._start_next(now)
-                if self._clock.seconds() - now >= TURN_S and self._is_busy():
+                if self._clock.seconds() - now >= TURN_S and self._check_busy():
                     break
         finally:
             self._is_scheduled = bool(self.waiting)

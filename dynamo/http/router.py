@@ -78,7 +78,9 @@ class Router:
         request.queued_at = site.reactor.seconds()
         if (request.channel.guest or site.budget.is_full) and not self._is_exempt(request):
             _reject_over_limit(request)
-        elif self._queue is not None and self._queue.is_needed and not self._is_urgent(request):
+        elif (
+            self._queue is not None and self._queue.check_needed() and not self._is_urgent(request)
+        ):
             self._queue.add(request, self._dispatch)
         else:
             self._dispatch(request)

@@ -232,10 +232,14 @@ class ClusterView(Protocol):
     def hint_holders(self) -> tuple[str, ...]:
         """Return the members that may store hints for this node."""
 
-    def may_be_stale(self) -> bool:
-        """Return True if this node's cluster metadata may be stale after a pause or a partition."""
+    def check_stale(self) -> bool:
+        """Return True if this node's cluster metadata may be stale after a pause or a partition.
 
-    def may_have_missed_writes(self) -> bool:
+        Like the other `check_` methods, first detect a pause that has just ended, and start to
+        catch up: a request may arrive before the overdue heartbeat fires.
+        """
+
+    def check_missed_writes(self) -> bool:
         """Return True if this node is stale, or was paused for long enough to miss a write."""
 
     def silence_grace_s(self) -> float:
@@ -251,7 +255,7 @@ class ClusterView(Protocol):
         Members that do not respond within a second are skipped, so this is not enough to authorize.
         """
 
-    def may_have_missed_metadata(self) -> bool:
+    def check_missed_metadata(self) -> bool:
         """Return True if `require_metadata` must precede a decision by the bucket table."""
 
     async def require_metadata(self, *, needs_tcp: bool = False) -> None:

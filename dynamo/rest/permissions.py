@@ -62,8 +62,11 @@ class ClientPermissions(Identity):
     async def require_readable(self, bucket: str, key: str, version_id: str = "") -> None:
         """Require permission to read a file that the route does not read itself."""
 
-    def can_store_tags(self, bucket: str, key: str, tags: str) -> bool:
-        """Return True if the client may store a file with these tags, given as a query string."""
+    def try_authorize_tags(self, bucket: str, key: str, tags: str) -> bool:
+        """Authorize storing a file with these tags, given as a query string, or return False.
+
+        The permission is then rechecked along with the request's others.
+        """
         return True
 
     def reject_denied(self, action: str, bucket: str) -> None:

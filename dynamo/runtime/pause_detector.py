@@ -3,10 +3,10 @@
 After a pause, two things may be stale:
 
 - Requests, which may have waited in a socket throughout. `oldest_arrival` bounds their age.
-- Local state: buckets, access keys and files may have changed. See `Membership.may_be_stale`.
+- Local state: buckets, access keys and files may have changed. See `Membership.check_stale`.
 
-The reactor may service sockets before overdue timers, so callers use `since_pause`, which does not
-depend on the timer having fired.
+The reactor may service sockets before overdue timers, so callers use `check_time_since_pause`,
+which does not depend on the timer having fired.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class PauseDetector:
         """Call `on_resume(is_long)` after each pause, as soon as it is noticed."""
         self._watchers.append(on_resume)
 
-    def since_pause(self) -> float:
+    def check_time_since_pause(self) -> float:
         """Check for a pause, and return the seconds since the last one, or infinity if none."""
         now: float = self._clock.seconds()
         if now > self._pause_deadline:
@@ -85,7 +85,7 @@ class PauseDetector:
 
     def _on_heartbeat(self) -> None:
         assert self._heartbeats is not None
-        self.since_pause()
+        self.check_time_since_pause()
         now = self._clock.seconds()
         self._heartbeats = (self._heartbeats[1], now)
         self._pause_deadline = now + PAUSE_S

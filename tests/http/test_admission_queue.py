@@ -196,9 +196,9 @@ def test_requests_that_are_cheap_to_start_do_not_flood_the_reactor(body, monkeyp
 def test_requests_queue_earlier_after_a_pause(since_pause_s, is_needed):
     server = Server(since_pause_s=since_pause_s)
     server.running.intersection_update(range(STARVED_LIMIT_MIN))
-    assert server.queue.is_needed == is_needed
+    assert server.queue.check_needed() == is_needed
     server.running.pop()
-    assert not server.queue.is_needed
+    assert not server.queue.check_needed()
 
 
 class Routes:

@@ -118,8 +118,8 @@ MUTANTS = (
             ),
             Edit(
                 "dynamo.kernel.coordinator.buckets.bucket_closing:BucketCloser.require_open",
-                "if view.may_have_missed_metadata():",
-                "if view.may_be_stale():",
+                "if view.check_missed_metadata():",
+                "if view.check_stale():",
             ),
         ),
     ),

@@ -35,7 +35,7 @@ MUTANTS = (
         ("I3", "I9"),
         (
             Edit(
-                "dynamo.runtime.pause_detector:PauseDetector.since_pause",
+                "dynamo.runtime.pause_detector:PauseDetector.check_time_since_pause",
                 "if now > self._pause_deadline:",
                 "if False:",
             ),

@@ -47,20 +47,20 @@ def test_a_pause_is_noticed_by_the_next_request_or_timer(timer_first: bool) -> N
     pauses.watch(lambda is_long: noticed.append((clock.seconds(), is_long)))
     pauses.start()
     clock.pump([HEARTBEAT_S] * 50)
-    assert pauses.since_pause() == float("inf")
+    assert pauses.check_time_since_pause() == float("inf")
     for seconds, is_long in [(1.5 * PAUSE_S, False), (3 * PAUSE_S, True)]:
         clock.rightNow += seconds
         if timer_first:
             clock.advance(0)
-        assert pauses.since_pause() == 0
+        assert pauses.check_time_since_pause() == 0
         woke = clock.seconds()
         clock.pump([HEARTBEAT_S] * 20)
-        assert pauses.since_pause() == pytest.approx(20 * HEARTBEAT_S)
+        assert pauses.check_time_since_pause() == pytest.approx(20 * HEARTBEAT_S)
         assert noticed.pop() == (woke, is_long)
     assert noticed == []
     pauses.stop()
     clock.rightNow += 60
-    assert pauses.since_pause() > 60
+    assert pauses.check_time_since_pause() > 60
 
 
 def test_a_short_delay_is_no_pause() -> None:
@@ -69,9 +69,9 @@ def test_a_short_delay_is_no_pause() -> None:
     pauses.start()
     for _ in range(10):
         clock.rightNow += PAUSE_S * 0.9
-        assert pauses.since_pause() == float("inf")
+        assert pauses.check_time_since_pause() == float("inf")
         clock.advance(0)
-    assert pauses.since_pause() == float("inf")
+    assert pauses.check_time_since_pause() == float("inf")
 
 
 class Ended:

@@ -247,10 +247,10 @@ class ScriptedView:
             and nodes[other].records.hints.counts.get(self.name)
         )
 
-    def may_be_stale(self) -> bool:
+    def check_stale(self) -> bool:
         return self.has_slept
 
-    may_have_missed_writes = may_have_missed_metadata = may_be_stale
+    check_missed_writes = check_missed_metadata = check_stale
 
     def silence_grace_s(self) -> float:
         return 0.0

@@ -53,7 +53,7 @@ class AccessGate:
                 self.state, self._identify_or_anonymous(request), request
             )
             return None
-        if self.view.may_have_missed_metadata():
+        if self.view.check_missed_metadata():
             return self._check_after_sync(request, arguments)
         pending_check = self._check_locally(request, arguments)
         if pending_check is None and "bucket" in arguments:
@@ -74,7 +74,7 @@ class AccessGate:
 
         `host_bucket` is the bucket in a virtual-hosted-style request.
         """
-        if self.view.may_have_missed_metadata():
+        if self.view.check_missed_metadata():
             await self.view.require_metadata()
         self.authenticate(request, host_bucket, s3_action).require_usable_key()
 

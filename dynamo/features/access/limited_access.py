@@ -409,7 +409,7 @@ class LimitedAccess(RequestAccess):
         )
         return owner_of_upload(self._table, upload)
 
-    def can_store_tags(self, bucket: str, key: str, tags: str) -> bool:
+    def try_authorize_tags(self, bucket: str, key: str, tags: str) -> bool:
         arguments = replace(self.arguments, tags=decode_tags(tags))
         upload = self._build_operation(
             "PutObject", self._state.buckets.get(bucket), key, None, arguments

@@ -37,7 +37,7 @@ class FirstReleaseRequests:
     async def _write(self, op: Coordinate) -> CoordinateReply:
         self._require_joined()
         age_s = (self.writer.replication.stamps.wall_ms() - wall_ms_of(op.stamp)) / 1000
-        if age_s > FORWARD_S and self.buckets.view.may_be_stale():
+        if age_s > FORWARD_S and self.buckets.view.check_stale():
             # The sender has since failed over, so this attempt could overwrite a newer write.
             raise NotReady("This node stalled while the write was queued.")
         copies = self.buckets.table.copies_of(op.bucket_id, self.buckets.defaults.n)

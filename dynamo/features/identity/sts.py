@@ -123,7 +123,7 @@ class SecurityTokenService:
                 "This node checks no permissions, so it cannot limit temporary credentials. "
                 "Set `access: keys` on all nodes."
             )
-        if gate.view.may_have_missed_metadata():
+        if gate.view.check_missed_metadata():
             await gate.view.require_metadata()
         if action == "GetCallerIdentity":
             return _describe_caller(_authenticate(gate, request).client)

@@ -66,7 +66,11 @@ class SharedLimits:
         self.running: set[Request] = set()
         """Client requests whose handlers have not finished."""
         self._queue = AdmissionQueue(
-            reactor, self.running, limits.request_timeout, congestion_s, env.pauses.since_pause
+            reactor,
+            self.running,
+            limits.request_timeout,
+            congestion_s,
+            env.pauses.check_time_since_pause,
         )
         self._ignored_options = IgnoredOptions(reactor)
         self._connections = {
@@ -148,6 +152,6 @@ class SharedLimits:
         yield Gauge("requests_refused", refused_counts, ("port", "reason"), counter=True)
         yield Gauge("admission_queue_length", {(): len(self._queue.waiting)})
         yield Gauge("admission_queue_wait_seconds", {(): self._queue.wait_s})
-        yield Gauge("admission_limit", {(): self._queue.limit})
+        yield Gauge("admission_limit", {(): self._queue.compute_limit()})
         ignored_counts = {(kind,): count for kind, count in self._ignored_options.counts.items()}
         yield Gauge("ignored_options", ignored_counts, ("kind",), counter=True)

@@ -389,6 +389,7 @@ class QuorumRead(ScatterGather[str, peer_messages.ReadReply]):
 
     def on_hedge_timeout(self, remaining_s: float) -> float:
         self._finish_prefetch()
+        self.update_verdict()
         if self.is_enough():
             return WRITE_HEDGE_DELAY_S
         self._replication.metrics.operation_ended("read", "late")
@@ -396,10 +397,12 @@ class QuorumRead(ScatterGather[str, peer_messages.ReadReply]):
         # With no node left to query, time and the members' health can still decide the read.
         return min(ScatterGather.on_hedge_timeout(self, remaining_s), WRITE_HEDGE_DELAY_S)
 
-    def is_enough(self) -> bool:
+    def update_verdict(self) -> None:
         self._verdict = self.tally.verdict
         if self._verdict == "lost" or (self._verdict == "pending" and not self.tally.awaits_owners):
             self.is_blocked = self.tally.is_blocked_by(self._find_unreachable())
+
+    def is_enough(self) -> bool:
         return self._verdict != "pending" or self.is_blocked
 
     def _find_unreachable(self) -> set[str]:

@@ -191,9 +191,9 @@ class Membership:
             self._stale_at = self._clock.seconds()
             self.handshakes.repeat_all()
 
-    def _since_stale_s(self) -> float:
+    def _check_time_since_stale(self) -> float:
         """Check for a pause, and return the time since the last one that made this node stale."""
-        self._pauses.since_pause()
+        self._pauses.check_time_since_pause()
         return self._clock.seconds() - self._stale_at
 
     def _use_layout(self) -> None:
@@ -283,15 +283,15 @@ class Membership:
     def hint_holders(self) -> tuple[str, ...]:
         return self.peers.hint_holders()
 
-    def may_be_stale(self) -> bool:
+    def check_stale(self) -> bool:
         return (
-            self._since_stale_s() < CATCH_UP_S
+            self._check_time_since_stale() < CATCH_UP_S
             or bool(self.peers.awaiting_handshake)
             or self.gossip.is_mute
         )
 
-    def may_have_missed_writes(self) -> bool:
-        return self._pauses.since_pause() < CATCH_UP_S or self.may_be_stale()
+    def check_missed_writes(self) -> bool:
+        return self._pauses.check_time_since_pause() < CATCH_UP_S or self.check_stale()
 
     def silence_grace_s(self) -> float:
         latencies = [peer.replica.latency for peer in self.peers.by_name.values()]
@@ -306,13 +306,15 @@ class Membership:
             self.handshakes.repeat_all()  # Peers may consider it dead and send it nothing.
         while self.peers.awaiting_handshake and not self._stopped:
             # Another process pause restarts the timeout.
-            remaining_s = REFRESH_S - min(self._clock.seconds() - started_at, self._since_stale_s())
+            remaining_s = REFRESH_S - min(
+                self._clock.seconds() - started_at, self._check_time_since_stale()
+            )
             if remaining_s < MIN_DELAY_S:
                 return
             await self._handshake_with(sorted(self.peers.awaiting_handshake), remaining_s)
 
-    def may_have_missed_metadata(self) -> bool:
-        return self.may_be_stale() or bool(
+    def check_missed_metadata(self) -> bool:
+        return self.check_stale() or bool(
             self.local_health.list_unmerged(self.layout, self.gossip.last_contact)
         )
 
@@ -328,7 +330,9 @@ class Membership:
                     f"{format_names(names)}. Try again, or use another node."
                 )
             await deferLater(self._clock, METADATA_POLL_S)  # type: ignore[arg-type]
-            if self._since_stale_s() < METADATA_POLL_S:  # The process was paused meanwhile.
+            if (
+                self._check_time_since_stale() < METADATA_POLL_S
+            ):  # The process was paused meanwhile.
                 await self.catch_up()
 
     def report_request(self, name: str, ok: bool) -> None:

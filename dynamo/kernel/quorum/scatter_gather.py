@@ -117,7 +117,11 @@ class ScatterGather(Generic[K, T]):
     def advance(self) -> None:
         """End the wait if it is satisfied; otherwise query another node if nothing is pending."""
         while self._phase in _WAITING_PHASES and not self._hook_depth:
-            is_enough = self.is_enough() if self._is_enough is None else self._is_enough()
+            if self._is_enough is None:
+                self.update_verdict()
+                is_enough = self.is_enough()
+            else:
+                is_enough = self._is_enough()
             if is_enough or not (self.pending or self.query_next()):
                 self._end()
             elif self.pending:
@@ -159,6 +163,9 @@ class ScatterGather(Generic[K, T]):
         return "; ".join([*failures, *pending])
 
     # The hooks for subclasses.
+
+    def update_verdict(self) -> None:
+        """Evaluate the responses so far. Called before `is_enough`, and only during a wait."""
 
     def is_enough(self) -> bool:
         """Return True if the wait can end although requests are pending."""

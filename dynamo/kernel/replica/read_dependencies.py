@@ -92,7 +92,7 @@ class ReadDependencies:
         sources = (
             () if self._has_all_data else self._without_down(self._key_sources(bucket_id, key))
         )
-        if not (self.view.may_have_missed_writes() or self.view.hint_holders()):
+        if not (self.view.check_missed_writes() or self.view.hint_holders()):
             return sources
         ring = self.view.ring
         copies = self.merkle_index.copies_of(bucket_id)

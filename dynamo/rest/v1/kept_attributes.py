@@ -47,7 +47,7 @@ async def keep_attributes(
         upload = replace(upload, key=b"")
     for sibling in siblings:
         if tags := text_of(sibling.notes, TAGS_ATTRIBUTE):
-            if not permissions_of(request).can_store_tags(bucket, key, tags):
+            if not permissions_of(request).try_authorize_tags(bucket, key, tags):
                 break
             return replace(upload, notes={TAGS_ATTRIBUTE: tags})
     return upload

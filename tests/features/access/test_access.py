@@ -209,17 +209,17 @@ class Alone:
     def members(self) -> list[Any]:
         return []
 
-    def may_be_stale(self) -> bool:
+    def check_stale(self) -> bool:
         return False
 
-    def may_have_missed_metadata(self) -> bool:
-        return self.may_be_stale()
+    def check_missed_metadata(self) -> bool:
+        return self.check_stale()
 
 
 class Returning(Alone):
     """The view of a node that was away, and does not reach the others in time."""
 
-    def may_be_stale(self) -> bool:
+    def check_stale(self) -> bool:
         return True
 
     async def catch_up(self) -> None:

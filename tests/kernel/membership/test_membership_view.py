@@ -126,14 +126,14 @@ def test_a_node_knows_that_its_process_stalled(profile: str) -> None:
     n1, *_ = cluster.form("n1", "n2", "n3", gossip={"profile": profile})
     n1.pauses.start()
     cluster.pass_time(10)
-    assert not n1.view.may_be_stale()
+    assert not n1.view.check_stale()
     cluster.schedule.now += 2.0
-    assert n1.view.may_be_stale()
+    assert n1.view.check_stale()
     cluster.pass_time(10)
-    assert not n1.view.may_be_stale()
+    assert not n1.view.check_stale()
     cluster.schedule.now += 2.0
     cluster.pass_time(0.1)
-    assert n1.view.may_be_stale()
+    assert n1.view.check_stale()
 
 
 def test_a_pause_that_is_shorter_than_a_reminder_needs_no_catch_up() -> None:
@@ -143,10 +143,10 @@ def test_a_pause_that_is_shorter_than_a_reminder_needs_no_catch_up() -> None:
     cluster.pass_time(10)
     n1.pauses.start()
     cluster.schedule.now += LONG_PAUSE_S - 0.05
-    assert n1.view.may_have_missed_writes()
-    assert not n1.view.may_be_stale()
+    assert n1.view.check_missed_writes()
+    assert not n1.view.check_stale()
     cluster.schedule.now += 0.1  # The same reactor iteration continues.
-    assert n1.view.may_be_stale()
+    assert n1.view.check_stale()
 
 
 def test_node_that_stalled_twice_knows_the_latest_buckets_when_it_has_caught_up() -> None:
@@ -159,7 +159,7 @@ def test_node_that_stalled_twice_knows_the_latest_buckets_when_it_has_caught_up(
         link = cluster.link("n1", name)
         link.delay, link.jitter = 0.01, 0.0
     cluster.schedule.now += 2.0
-    assert n1.view.may_be_stale()
+    assert n1.view.check_stale()
     known = list[bool]()
     Deferred.fromCoroutine(n1.view.catch_up()).addCallback(
         lambda _: known.append("b" in n1.buckets.states)
@@ -169,7 +169,7 @@ def test_node_that_stalled_twice_knows_the_latest_buckets_when_it_has_caught_up(
     cluster.pass_time(0.004)
     assert "b" in n2.buckets.states
     cluster.schedule.now += 2.0
-    assert n1.view.may_be_stale()
+    assert n1.view.check_stale()
     cluster.pass_time(0.2)
     assert known == [True]
     assert Deferred.fromCoroutine(n1.view.catch_up()).called, "each member is asked once"
@@ -182,7 +182,7 @@ def test_a_node_does_not_wait_for_an_unresponsive_member_when_it_catches_up() ->
     cluster.pass_time(10)
     n3.mute = True
     cluster.schedule.now += 2.0
-    assert n1.view.may_be_stale()
+    assert n1.view.check_stale()
     caught_up = Deferred.fromCoroutine(n1.view.catch_up())
     cluster.pass_time(0.9)
     assert not caught_up.called

@@ -102,7 +102,7 @@ class BucketCoordinator:
         bucket = self.table.get(name)
         if not bucket.exists:
             bucket = await self.register.read_latest(name, self._make_deadline())
-        elif self.view.may_be_stale():
+        elif self.view.check_stale():
             # The bucket may have been deleted and recreated. Without a majority, use the local
             # state, as any partitioned node does.
             try:
@@ -137,7 +137,7 @@ class BucketCoordinator:
 
     async def list_all(self) -> list[Bucket]:
         """Return the existing buckets in the local table, sorted by name."""
-        if self.view.may_be_stale():
+        if self.view.check_stale():
             await self.catch_up()
         names = {*(bucket.name for bucket in self.table.live.values()), *self.table.uncommitted}
         buckets = map(self.table.get, sorted(names))

@@ -131,7 +131,7 @@ class BucketCloser:
         Raise `NoSuchBucket` if it was deleted during the write, and another bucket has its name.
         """
         view = self.buckets.view
-        if view.may_have_missed_metadata():
+        if view.check_missed_metadata():
             await view.require_metadata(needs_tcp=True)
             self.replicas.require_joined()
         local_state = self.buckets.table.get(bucket.name)

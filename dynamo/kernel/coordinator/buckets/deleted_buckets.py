@@ -37,7 +37,7 @@ class DeletedBuckets:
     async def list_all(self) -> list[RetainedBucket]:
         """Return the buckets that can be undeleted, the latest deletion first."""
         self.replicas.require_joined()
-        if self.replicas.view.may_be_stale():
+        if self.replicas.view.check_stale():
             await self.replicas.buckets.catch_up()
         restorable_buckets = (
             bucket for bucket in self.replicas.buckets.table.retained.values() if bucket.until_ms
