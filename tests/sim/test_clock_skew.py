@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from dynamo.errors import QuorumNotMet
-from dynamo.kernel.coordinator.requests import Attempt, RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import Attempt, PutRequest, RequestOptions, Upload
 from dynamo.sim.world.world import World
 from tests.support.cluster import Body
 from tests.support.simulated import BUCKET, finish, make_bucket, put, read, start_world
@@ -29,7 +29,9 @@ def try_to_put(world: World, name: str, attempt: Attempt) -> Any:
     """Write the file "k" as one try of a request that the client repeats."""
     upload, options = Upload(body=Body(b"old"), meta={}), RequestOptions()
     coordinator = world.node(name).coordinator
-    return finish(world, coordinator.put(BUCKET, "k", upload, options=options, attempt=attempt))
+    return finish(
+        world, coordinator.put(PutRequest(BUCKET, "k", upload, options=options, attempt=attempt))
+    )
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["runs", "restarts"])

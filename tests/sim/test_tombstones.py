@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError
-from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.model.record import RETRIED_MS
 from dynamo.kernel.repair.purge_rounds import PurgeRounds
 from dynamo.kernel.storage.records import tombstone_index
@@ -291,7 +291,7 @@ async def change(
     coordinator = world.node(name).coordinator
     if number % 2:
         upload = Upload(body=Body(b"%d" % number), meta={})
-        await coordinator.put("b", key, upload, context=None, options=RequestOptions())
+        await coordinator.put(PutRequest("b", key, upload, context=None, options=RequestOptions()))
         return
     found = await coordinator.get("b", key, options=RequestOptions())
     context = found.record.context

@@ -30,7 +30,7 @@ from twisted.python.failure import Failure
 from dynamo.config import Config, build
 from dynamo.errors import BadRequest
 from dynamo.kernel.coordinator.quorum_options import Defaults
-from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.gossip.swim.member import Liveness as SwimLiveness
 from dynamo.kernel.hosts import host_of, index_of, member_name
 from dynamo.kernel.interfaces import Liveness
@@ -406,7 +406,7 @@ class TestCluster:
     def put_later(self, at: str, key: str, body: bytes = b"x", **more: Any) -> Any:
         options = RequestOptions(**more.pop("options", {}))
         upload = Upload(**{"body": Body(body), **more.pop("upload", {})})
-        return self.nodes[at].coordinator.put("b", key, upload, options=options, **more)
+        return self.nodes[at].coordinator.put(PutRequest("b", key, upload, options=options, **more))
 
     def put_without(
         self, missing: str | tuple[str, ...], at: str, key: str, body: bytes = b"x", **more: Any

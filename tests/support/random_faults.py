@@ -12,7 +12,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError
-from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from tests.support.cluster import Body, TestCluster
 from tests.support.cluster_node import TestNode
 from tests.support.disk import sweep_chunks
@@ -100,7 +100,7 @@ class Story:
             body = write * (20_000 if self.big and self.rng.random() < 0.3 else 1)
             self.bodies[write] = body
             upload = Upload(body=Body(body), meta={"id": write.decode()})
-            await door.put("b", key, upload, context=context, options=RequestOptions())
+            await door.put(PutRequest("b", key, upload, context=context, options=RequestOptions()))
         self.acked[write] = self.submitted[write]
         # A write that was read before it was acknowledged may still arrive through another
         # coordinator, so it does not count as gone.

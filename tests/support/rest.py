@@ -108,7 +108,8 @@ class Calls(list[tuple[str, RequestOptions | None]]):
 
     def _noted(self, name: str, operation: Any) -> Any:
         async def noted(*args: Any, **more: Any) -> Any:
-            self.append((name, more.get("options")))
+            options = args[1].options if name == "put" else more.get("options")
+            self.append((name, options))
             try:
                 if self._held is not None:
                     self._held.append(Deferred())

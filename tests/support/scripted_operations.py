@@ -14,7 +14,7 @@ import msgspec
 
 from dynamo.features.backup.rules import protocol
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
-from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.wire.node_info import DiskSpace
 from tests.support.cluster import Body
 from tests.support.issuer import URL, FakeIssuer, make_token
@@ -82,7 +82,7 @@ def export_set_aside(send: Send, site: Site) -> None:
     for number in range(8):  # It owns some of them.
         upload = Upload(body=Body(CONTENT))
         site.cluster.run(
-            node.coordinator.put("saved", f"{number}", upload, options=RequestOptions())
+            node.coordinator.put(PutRequest("saved", f"{number}", upload, options=RequestOptions()))
         )
     set_all_aside(site.cluster, node.name)
     page = json.loads(send("GET", "/v1/aside", b""))

@@ -11,7 +11,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.python.failure import Failure
 
-from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.sim.world.network import Link
 from dynamo.sim.world.world import World
@@ -101,7 +101,7 @@ def putting(
     upload = Upload(body=Body(body), meta={})
     options = RequestOptions(w=w)
     coordinator = world.node(name).coordinator
-    return coordinator.put(BUCKET, key, upload, context=context, options=options)
+    return coordinator.put(PutRequest(BUCKET, key, upload, context=context, options=options))
 
 
 def delete(world: World, name: str, key: str, *, w: int | None = None) -> None:

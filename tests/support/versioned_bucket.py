@@ -8,6 +8,7 @@ from dynamo.features.versioning.listing import VersionPage, list_file_versions
 from dynamo.features.versioning.version_changes import update_attributes
 from dynamo.kernel.coordinator.requests import (
     Attempt,
+    PutRequest,
     ReadResult,
     RequestOptions,
     Upload,
@@ -35,7 +36,7 @@ class VersionedBucket:
 
     async def putting(self, key: str, data: bytes, at: str = "n1") -> WriteResult:
         coordinator = self.cluster.nodes[at].coordinator
-        return await coordinator.put("b", key, Upload(body=Body(data)), options=STRICT)
+        return await coordinator.put(PutRequest("b", key, Upload(body=Body(data)), options=STRICT))
 
     def delete(self, key: str, version_id: str = "", at: str = "n1") -> str:
         coordinator = self.cluster.nodes[at].coordinator

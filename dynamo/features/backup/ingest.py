@@ -42,7 +42,7 @@ from dynamo.features.s3.multipart.stored_parts import (
 from dynamo.features.versioning.rules.file_versions import preserve_position
 from dynamo.http.request_body import BufferedBody, incomplete_body_error
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.coordinator.version_import import VersionImport
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.parts import PARTS_META, parts_count
@@ -240,7 +240,7 @@ class RestoreTarget:
         key = part_key(request.key, request.upload_id, request.number)
         body = BodySection(body, SEGMENT_BYTES)
         upload = Upload(body=body, in_chunks=True, is_plain=True, is_counted=True)
-        await self.coordinator.put(self.bucket.name, key, upload, options=self._options)
+        await self.coordinator.put(PutRequest(self.bucket.name, key, upload, options=self._options))
 
 
 def _plan_repair(

@@ -16,7 +16,7 @@ from dynamo.features.deliveries.rules.deliveries import Delivery
 from dynamo.features.feed.rules.changes import Change
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.model.formats.deliveries import CHECKPOINT_PREFIX
 
 _META = "::progress"
@@ -80,7 +80,7 @@ class ProgressRecord:
             is_counted=True,  # Bypass the quota, so that a full bucket still reports deletes.
             is_plain=True,
         )
-        await self.coordinator.put(self.bucket, self._key, upload, options=_OPTIONS)
+        await self.coordinator.put(PutRequest(self.bucket, self._key, upload, options=_OPTIONS))
 
     async def delete(self) -> None:
         await self.coordinator.delete(self.bucket, self._key, options=_OPTIONS)

@@ -16,7 +16,7 @@ import msgspec
 from dynamo.features.mirrors.rules.audit_findings import AuditFindings
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.model.formats.deliveries import CHECKPOINT_PREFIX
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.runtime.locks import Lock
@@ -84,5 +84,5 @@ class MirrorStateStore:
             body=BufferedBody(msgspec.json.encode(value)), is_counted=True, is_plain=True
         )
         await self.coordinator.put(
-            self.bucket, self._make_key(name), upload, options=_WRITE_OPTIONS
+            PutRequest(self.bucket, self._make_key(name), upload, options=_WRITE_OPTIONS)
         )

@@ -29,7 +29,7 @@ from dynamo.features.versioning.rules.file_versions import FileVersion, versioni
 from dynamo.features.versioning.rules.history import RESTORED, origin_of, written_ms
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import STRICT, ReadResult
+from dynamo.kernel.coordinator.requests import STRICT, PutRequest, ReadResult
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import PARTS_META
@@ -271,13 +271,15 @@ class Restorer:
             client_left = self.request.check_client_left
             guard = access.write_guard(name, key)
             write_result = await self.coordinator.put(
-                name,
-                key,
-                upload,
-                options=STRICT,
-                condition=guard,
-                client_left=client_left,
-                author=access.author(),
+                PutRequest(
+                    name,
+                    key,
+                    upload,
+                    options=STRICT,
+                    condition=guard,
+                    client_left=client_left,
+                    author=access.author(),
+                )
             )
             result.id = write_result.version_id
 

@@ -20,7 +20,7 @@ from dynamo.features.s3.storage_classes import (
 )
 from dynamo.features.s3.store import S3Store, stored_meta
 from dynamo.http.request_body import read_all
-from dynamo.kernel.coordinator.requests import STRICT, Upload, WriteResult
+from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload, WriteResult
 from dynamo.kernel.model.conditions import Condition
 from dynamo.kernel.model.formats.parts import etag_of
 from dynamo.rest.conditional_requests import (
@@ -66,14 +66,16 @@ def store_object(
 ) -> Awaitable[WriteResult]:
     """Write an upload and its mutable metadata to the request's bucket and key."""
     return store.coordinator.put(
-        call.bucket,
-        call.key,
-        replace(upload, notes=notes) if notes else upload,
-        options=STRICT,
-        condition=read_condition(call),
-        attempt=read_attempt(call.request),
-        client_left=call.request.check_client_left,
-        author=call.access.author(),
+        PutRequest(
+            call.bucket,
+            call.key,
+            replace(upload, notes=notes) if notes else upload,
+            options=STRICT,
+            condition=read_condition(call),
+            attempt=read_attempt(call.request),
+            client_left=call.request.check_client_left,
+            author=call.access.author(),
+        )
     )
 
 

@@ -14,6 +14,7 @@ from typing import Literal
 from msgspec.structs import replace
 
 from dynamo.errors import FileExists, NoSuchFile
+from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkFanOut
 from dynamo.kernel.coordinator.bodies.contents import FileContents
 from dynamo.kernel.coordinator.bodies.uploads import INLINE_MAX, BodyTransfer
 from dynamo.kernel.coordinator.buckets.operations import BucketOperations
@@ -30,6 +31,7 @@ from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import (
     Attempt,
     Page,
+    PutRequest,
     ReadResult,
     RequestOptions,
     Upload,
@@ -70,70 +72,50 @@ class Coordinator(BucketOperations):
         self.contents = FileContents(replicas, bodies, extensions.cipher, extensions.coded)
         self._unversioned_files = UnversionedFiles(replicas)
 
-    async def put(
-        self,
-        bucket_name: str,
-        key: str,
-        upload: Upload,
-        *,
-        context: Context | None = None,
-        before_write: Callable[[], Awaitable[Context | None]] | None = None,
-        options: RequestOptions,
-        expect: Literal["any", "absent", "present"] = "any",
-        condition: Condition | None = None,
-        attempt: Attempt | None = None,
-        client_left: Callable[[], bool] = never_disconnects,
-        author: str = "",
-    ) -> WriteResult:
+    async def put(self, request: PutRequest) -> WriteResult:
         """Store a body as a new version of a file.
 
-        The write supersedes the versions that the causal `context` covers. With None, it supersedes
-        all versions held by the node that issues its dot. `before_write` runs once the body has
-        been received. It may raise, or return a context that came after the body.
-
-        `expect` is checked by a quorum read and raises `FileExists` or `NoSuchFile`; concurrent
-        writes may both pass it. A `condition` is linearizable and replaces the context. Also raises
+        Raises `FileExists` or `NoSuchFile` if `request.expect` does not hold. Also raises
         `NoSuchBucket`, `TooLarge`, `QuorumNotMet`, `StorageFull`, and errors from reading the body.
         """
-        bucket = await self.replicas.find_bucket(bucket_name)
+        key = request.key
+        options = request.options
+        bucket = await self.replicas.find_bucket(request.bucket_name)
         quorum = self.replicas.quorum_for(bucket, options, "write")
-        # Run the checks that can fail before the client sends the body.
         encoded_key = key.encode()
-        length = upload.body.length
-        quotas = None
-        if bucket.properties.max_bytes is not None and not upload.is_counted:
-            quotas = require_extension(self.extensions.quotas, "quotas")
-            await quotas.require_capacity(self, bucket, key, length or 1, attempt)
-        if expect != "any":
-            await self._check_expectation(bucket, key, options, expect, attempt)
-        conditional = self._make_conditional(bucket, key, options, condition, attempt, client_left)
+        length = request.upload.body.length
+
+        # Run the checks that can fail before the client sends the body.
+        has_quota = bucket.properties.max_bytes is not None and not request.upload.is_counted
+        if has_quota:
+            await self._require_capacity(bucket, request, length or 1)
+        if request.expect != "any":
+            await self._check_expectation(bucket, key, options, request.expect, request.attempt)
+        conditional = self._make_conditional(
+            bucket, key, options, request.condition, request.attempt, request.client_left
+        )
         if conditional is not None:
-            await self._conditional_writer.check(
-                conditional, is_large=length is None or length > INLINE_MAX
-            )
+            await self._check_condition(conditional, length)
+
         # Replicate the chunks first, then the record that references them.
-        write_id = self.replicas.write_id(attempt if conditional is None else conditional.attempt)
-        received = await self.contents.receive(upload, bucket, encoded_key, quorum, write_id)
-        draft = with_author(received.draft, author)
+        attempt = request.attempt if conditional is None else conditional.attempt
+        write_id = self.replicas.write_id(attempt)
+        body = await self.contents.receive(request.upload, bucket, encoded_key, quorum, write_id)
+        draft = with_author(body.draft, request.author)
         try:
-            if before_write is not None and (late_context := await before_write()) is not None:
-                context = late_context
+            late_context = None if request.before_write is None else await request.before_write()
             # A plain last-write-wins write overlaps this wait with its timestamp read.
             if conditional is not None or not quorum.keeps_latest:
-                await received.wait_until_stored(leaves_stragglers=conditional is None)
-            if quotas is not None and length is None:
-                await quotas.require_capacity(self, bucket, key, draft.size, attempt)
+                await body.wait_until_stored(leaves_stragglers=conditional is None)
+            if has_quota and length is None:
+                await self._require_capacity(bucket, request, draft.size)
             bucket = self.replicas.refresh_bucket(bucket)  # The bucket or ring may have changed.
-            quorum = self.replicas.quorum_for(bucket, options, "write")
-            request = WriteRequest(
-                bucket.bucket_id, encoded_key, draft, context, quorum, attempt, client_left
-            )
-            request = replace(request, is_new_key=upload.is_new_key, transfer=received.transfer)
-            result = await self._write(bucket, key, request, conditional)
+            write = self._make_write(bucket, request, draft, late_context, body.transfer)
+            result = await self._write(bucket, key, write, conditional)
         except BaseException:
-            self.bodies.discard(received)
+            self.bodies.discard(body)
             raise
-        self.contents.end_upload(received, result, bucket, encoded_key, quorum)
+        self.contents.end_upload(body, result, bucket, encoded_key, write.quorum)
         await self.closer.require_open(bucket)
         return result
 
@@ -182,7 +164,7 @@ class Coordinator(BucketOperations):
         """Delete the versions that `context` covers, or with None, all that a quorum read returns.
 
         In a versioned bucket, add a delete marker instead, or permanently delete `version_id`.
-        `expect` and `condition` are as in `put`.
+        `expect` and `condition` are as in `PutRequest`.
         """
         bucket = await self.replicas.find_bucket(bucket_name)
         quorum = self.replicas.quorum_for(bucket, options, "delete")
@@ -252,6 +234,37 @@ class Coordinator(BucketOperations):
         if keeps_versions(bucket.properties, key):
             return require_extension(self.extensions.versioned, "versioning")
         return self._unversioned_files
+
+    def _require_capacity(self, bucket: Bucket, request: PutRequest, size: int) -> Awaitable[None]:
+        """Fail unless the bucket's quota allows a file of `size` bytes."""
+        quotas = require_extension(self.extensions.quotas, "quotas")
+        return quotas.require_capacity(self, bucket, request.key, size, request.attempt)
+
+    async def _check_condition(self, conditional: ConditionalRequest, length: int | None) -> None:
+        """Check the condition of an upload before its body of `length` bytes is received."""
+        is_large = length is None or length > INLINE_MAX
+        await self._conditional_writer.check(conditional, is_large=is_large)
+
+    def _make_write(
+        self,
+        bucket: Bucket,
+        request: PutRequest,
+        draft: Version,
+        late_context: Context | None,
+        transfer: ChunkFanOut | None,
+    ) -> WriteRequest:
+        """Build the record write for a received body, with the bucket's current quorum."""
+        return WriteRequest(
+            bucket.bucket_id,
+            request.key.encode(),
+            draft,
+            request.context if late_context is None else late_context,
+            self.replicas.quorum_for(bucket, request.options, "write"),
+            request.attempt,
+            request.client_left,
+            is_new_key=request.upload.is_new_key,
+            transfer=transfer,
+        )
 
     def _write(
         self,

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Literal
 
 import attrs
 import msgspec
 
 from dynamo.errors import ResultReplaced
+from dynamo.kernel.coordinator.client_disconnects import never_disconnects
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.conditions import Condition
 from dynamo.kernel.model.documents import Documents
 from dynamo.kernel.model.record import Context, Record, Version
 from dynamo.runtime.byte_source import ByteSource
@@ -143,6 +145,30 @@ class Attempt(msgspec.Struct, frozen=True):
     accepts_replaced: bool = False
     """True if a retry succeeds even though its first attempt has been overwritten. A client that
     does not know of its load balancer's retries would take `ResultReplaced` for a failure."""
+
+
+class PutRequest(msgspec.Struct, frozen=True):
+    """A file for `Coordinator.put` to store."""
+
+    bucket_name: str
+    key: str
+    upload: Upload
+    options: RequestOptions
+    context: Context | None = None
+    """The causal context to supersede. None means all versions on the node that issues the dot."""
+    before_write: Callable[[], Awaitable[Context | None]] | None = None
+    """Runs once the body has been received. It may raise, or return a context that came after the
+    body."""
+    expect: Literal["any", "absent", "present"] = "any"
+    """Checked by a quorum read, so concurrent writes may both pass it."""
+    condition: Condition | None = None
+    """A linearizable precondition, which replaces the context."""
+    attempt: Attempt | None = None
+    """The client's idempotency key, if it sent one."""
+    client_left: Callable[[], bool] = never_disconnects
+    """Returns True once the client has disconnected, in which case the write is abandoned."""
+    author: str = ""
+    """The author, from `encode_author`."""
 
 
 def report_replaced(attempt: Attempt | None) -> None:

@@ -16,7 +16,7 @@ from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import RequestOptions
+from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.actors import short_names
 from dynamo.kernel.model.names import encode_key, encode_segment
@@ -188,17 +188,21 @@ class FileForms:
             request.audit_note = AuditNote(target=f"{bucket}/{key}")
             await permissions_of(request).load_and_require("write", bucket, key)
             write_result = await self.coordinator.put(
-                bucket,
-                key,
-                upload,
-                context={} if is_new else await self._read_context(fields, bucket, key),
-                before_write=None if is_new else partial(self._read_context, fields, bucket, key),
-                options=_OPTIONS,
-                expect=expect,
-                condition=permissions_of(request).write_guard(bucket, key),
-                attempt=read_attempt(request),
-                client_left=request.check_client_left,
-                author=permissions_of(request).author(),
+                PutRequest(
+                    bucket,
+                    key,
+                    upload,
+                    context={} if is_new else await self._read_context(fields, bucket, key),
+                    before_write=None
+                    if is_new
+                    else partial(self._read_context, fields, bucket, key),
+                    options=_OPTIONS,
+                    expect=expect,
+                    condition=permissions_of(request).write_guard(bucket, key),
+                    attempt=read_attempt(request),
+                    client_left=request.check_client_left,
+                    author=permissions_of(request).author(),
+                )
             )
         clocks = _format_clocks(write_result.clocks)
         return form_response(_Written("Success", host_of(write_result.coordinator), clocks))

@@ -19,6 +19,7 @@ from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import PutRequest
 from dynamo.kernel.model.formats.versions import is_delete_marker, is_id
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Context, Version
@@ -127,15 +128,17 @@ class FilesApi:
             )
         context = await self._read_context(request, bucket_name, object_key)
         write_result = await self.coordinator.put(
-            bucket_name,
-            object_key,
-            upload,
-            context=context,
-            options=options,
-            condition=await read_condition(request, bucket_name, object_key),
-            attempt=read_attempt(request),
-            client_left=request.check_client_left,
-            author=permissions_of(request).author(),
+            PutRequest(
+                bucket_name,
+                object_key,
+                upload,
+                context=context,
+                options=options,
+                condition=await read_condition(request, bucket_name, object_key),
+                attempt=read_attempt(request),
+                client_left=request.check_client_left,
+                author=permissions_of(request).author(),
+            )
         )
         version = write_result.version
         replica_headers = node_headers(write_result.coordinator, write_result.replicas)

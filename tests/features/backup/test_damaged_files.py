@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dynamo.features.backup.ingest import RestoreTarget
-from dynamo.kernel.coordinator.requests import STRICT, Upload
+from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
 from tests.features.backup.conftest import Operator
 from tests.features.erasure_coding.cluster import content
 from tests.features.erasure_coding.test_s3 import wait_until_coded
@@ -67,7 +67,9 @@ def test_a_newer_sibling_survives_the_repair(old):
     cluster = old.s3.cluster
     (node,) = cluster.up
     cluster.run(
-        node.coordinator.put("carts", "a", Upload(body=Body(b"later")), context={}, options=STRICT)
+        node.coordinator.put(
+            PutRequest("carts", "a", Upload(body=Body(b"later")), context={}, options=STRICT)
+        )
     )
     corrupt_chunks(node)
     assert old.counts("restore dir") == {"restored": 1}

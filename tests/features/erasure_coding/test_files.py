@@ -12,7 +12,7 @@ from twisted.internet.task import deferLater
 from dynamo.errors import MissingChunks
 from dynamo.features.erasure_coding import chunk_lookup, fragment_builder, holder, scanner
 from dynamo.features.erasure_coding.messages import ComputeChunk, FindChunks
-from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.storage.disk.chunks import CACHED_END
 from dynamo.kernel.storage.records import actor_epochs, chunk_references
 from dynamo.kernel.storage.records.chunk_pins import is_client_upload
@@ -419,7 +419,7 @@ def test_a_copy_of_a_coded_file_gets_replicas_although_a_holder_is_down() -> Non
     cluster.cut(lost)
     coordinator, found = cluster.nodes[entry].coordinator, cluster.get(entry, "k")
     upload = Upload(body=coordinator.contents.stored_body(found, found.record.versions[0]))
-    cluster.run(coordinator.put("b", "copy", upload, options=RequestOptions()))
+    cluster.run(coordinator.put(PutRequest("b", "copy", upload, options=RequestOptions())))
     assert not any(cluster.marks("copy"))
     cluster.heal()
     cluster.delete(entry, "k")

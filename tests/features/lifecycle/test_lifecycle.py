@@ -22,7 +22,7 @@ from dynamo.features.lifecycle.rules import (
 )
 from dynamo.features.lifecycle.task import LifecycleTask
 from dynamo.features.versioning.version_changes import update_attributes
-from dynamo.kernel.coordinator.requests import Upload, WriteResult
+from dynamo.kernel.coordinator.requests import PutRequest, Upload, WriteResult
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD
@@ -187,7 +187,9 @@ def test_an_upload_is_kept_if_its_rule_was_deleted_while_the_node_was_paused() -
     name = marker_key("k", make_upload_id(cluster.wall_ms(), "0" * 32))
     first, other, _ = cluster.ranking(name)
     cluster.run(
-        cluster.nodes[first].coordinator.put("b", name, Upload(body=Body(b"")), options=STRICT)
+        cluster.nodes[first].coordinator.put(
+            PutRequest("b", name, Upload(body=Body(b"")), options=STRICT)
+        )
     )
     cluster.cut(first)
     world.delete_rules(at=other)
@@ -204,7 +206,7 @@ def test_upload_survives_if_its_rule_is_deleted_during_the_scan() -> None:
     for number in range(300):
         world.bucket.put(f"a{number}", b"x")
     part = f"{parts_prefix('z', make_upload_id(cluster.wall_ms(), '0' * 32))}00001"
-    cluster.run(coordinator.put("b", part, Upload(body=Body(b"x")), options=STRICT))
+    cluster.run(coordinator.put(PutRequest("b", part, Upload(body=Body(b"x")), options=STRICT)))
     cluster.pass_time(0.9 * DAY_S)
     for task in world.tasks.values():
         cluster.run(task.step())  # This looks at the first records only.
@@ -334,7 +336,7 @@ def test_abandoned_uploads_are_deleted_with_their_parts() -> None:
         names = [marker_key("k", upload_id), f"{parts_prefix('k', upload_id)}00001"]
         for name in names:
             upload = Upload(body=Body(b"x" * 70_000))
-            world.cluster.run(coordinator.put("b", name, upload, options=STRICT))
+            world.cluster.run(coordinator.put(PutRequest("b", name, upload, options=STRICT)))
         world.pass_days(0.5)
         assert all(world.cluster.nodes["n2"].held(name).siblings() for name in names)
         world.pass_days(days)
@@ -353,7 +355,7 @@ def test_abandoned_upload_is_deleted_although_all_replicas_are_corrupt(
     names = [marker_key("k", upload_id), f"{parts_prefix('k', upload_id)}00001"]
     for name in names:
         put = world.cluster.nodes["n1"].coordinator.put
-        world.cluster.run(put("b", name, Upload(body=Body(b"x")), options=STRICT))
+        world.cluster.run(put(PutRequest("b", name, Upload(body=Body(b"x")), options=STRICT)))
     world.cluster.pass_time(1)
     for node in nodes:
         for name in names:

@@ -19,7 +19,7 @@ from dynamo.http.request import Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import site
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import Upload
+from dynamo.kernel.coordinator.requests import PutRequest, Upload
 from dynamo.kernel.model.formats.upload_names import list_key, marker_key, parts_prefix
 from tests.support.cluster import Body
 from tests.support.http import Client, logged_errors, request_bytes
@@ -111,10 +111,12 @@ class Race:
         """Return a request for a part, behind whose write the upload ends."""
         put = Coordinator.put
 
-        async def put_and_end(node: Coordinator, bucket: str, key: str, *args: Any, **more: Any):
-            written = await put(node, bucket, key, *args, **more)
-            if key == self.part:
-                await node.delete(bucket, marker_key("k", self.id), options=more["options"])
+        async def put_and_end(node: Coordinator, request: PutRequest):
+            written = await put(node, request)
+            if request.key == self.part:
+                await node.delete(
+                    request.bucket_name, marker_key("k", self.id), options=request.options
+                )
             await self.answer
             return written
 
@@ -128,7 +130,9 @@ class Race:
         async def store_and_delete(node: Coordinator, bucket: str, key: str, **more: Any):
             if key == marker_key("k", self.id):
                 for late in (self.part, self.list):
-                    await node.put(bucket, late, Upload(body=Body(b"x")), options=more["options"])
+                    await node.put(
+                        PutRequest(bucket, late, Upload(body=Body(b"x")), options=more["options"])
+                    )
                 await self.answer
             return await delete(node, bucket, key, **more)
 

@@ -16,7 +16,7 @@ from dynamo.features.s3.multipart import parts as stored_parts
 from dynamo.features.s3.multipart import pending
 from dynamo.kernel.coordinator.bodies import uploads
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import WriteResult
+from dynamo.kernel.coordinator.requests import PutRequest, WriteResult
 from tests.support.s3 import BUCKET, MIB, PATIENCE_S, S3Cluster
 
 OLD = b"the old object"
@@ -91,9 +91,9 @@ def test_upload_completes_despite_client_disconnect(
     upload = s3.begin("left")
     parts, store = {1: upload.put(1, b"x")}, Coordinator.put
 
-    async def put(self: Coordinator, bucket: str, key: str, *args: Any, **more: Any) -> WriteResult:
-        written = await store(self, bucket, key, *args, **more)
-        if key == "left":
+    async def put(self: Coordinator, request: PutRequest) -> WriteResult:
+        written = await store(self, request)
+        if request.key == "left":
             await deferLater(self.clock, 2 * PATIENCE_S)  # type: ignore[arg-type]
         return written
 

@@ -20,7 +20,13 @@ from dynamo.features.versioning.version_changes import (
     update_attributes,
 )
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
-from dynamo.kernel.coordinator.requests import Attempt, RequestOptions, Upload, WriteResult
+from dynamo.kernel.coordinator.requests import (
+    Attempt,
+    PutRequest,
+    RequestOptions,
+    Upload,
+    WriteResult,
+)
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.model.documents import make_documents, text_of
 from dynamo.kernel.model.formats.versions import NULL, VERSIONING, record_key
@@ -139,7 +145,9 @@ def begin_try(bucket: VersionedBucket, at: str, *, first: bool = False) -> Defer
     """Begin one try of a write that the client repeats."""
     coordinator = bucket.cluster.nodes[at].coordinator
     upload, attempt = Upload(body=Body(b"x")), Attempt(b"0123456789abcdef", first=first)
-    return bucket.cluster.begin(coordinator.put("b", "k", upload, options=STRICT, attempt=attempt))
+    return bucket.cluster.begin(
+        coordinator.put(PutRequest("b", "k", upload, options=STRICT, attempt=attempt))
+    )
 
 
 @pytest.mark.parametrize("late", [False, True], ids=["the second is late", "the first is late"])
@@ -295,7 +303,7 @@ def test_attributes_of_a_file_with_very_many_chunks_can_change(versioning: str) 
         holders=("n1",),
     )
     coordinator = bucket.cluster.nodes["n1"].coordinator
-    bucket.cluster.run(coordinator.put("b", "huge", Upload(body=huge), options=STRICT))
+    bucket.cluster.run(coordinator.put(PutRequest("b", "huge", Upload(body=huge), options=STRICT)))
     for here, there in itertools.permutations(bucket.cluster.names, 2):
         bucket.cluster.link(here, there).delay = 0.25
     bucket.tag("huge", "new")
@@ -375,7 +383,9 @@ def test_an_upload_that_began_before_versioning_was_enabled_replaces_nothing() -
             return await super().read(size)
 
     upload = Upload(body=LongBody(b"after"))
-    written = cluster.run(cluster.nodes["n1"].coordinator.put("b", "k", upload, options=STRICT))
+    written = cluster.run(
+        cluster.nodes["n1"].coordinator.put(PutRequest("b", "k", upload, options=STRICT))
+    )
     bucket = VersionedBucket(cluster)
     assert written.version_id
     assert (bucket.content("k"), bucket.content("k", NULL)) == (b"after", b"before")

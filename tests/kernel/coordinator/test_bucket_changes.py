@@ -26,7 +26,13 @@ from dynamo.errors import (
     TooLarge,
 )
 from dynamo.kernel.coordinator.buckets.bucket_closing import MARKER_EXPIRY_MS
-from dynamo.kernel.coordinator.requests import Attempt, RequestOptions, Upload, WriteResult
+from dynamo.kernel.coordinator.requests import (
+    Attempt,
+    PutRequest,
+    RequestOptions,
+    Upload,
+    WriteResult,
+)
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.events import Notice
@@ -183,7 +189,9 @@ def test_a_recreated_bucket_is_empty() -> None:
 
 def put(cluster: TestCluster, at: str, bucket: str, body: bytes) -> None:
     upload = Upload(body=Body(body))
-    cluster.run(cluster.nodes[at].coordinator.put(bucket, "k", upload, options=RequestOptions()))
+    cluster.run(
+        cluster.nodes[at].coordinator.put(PutRequest(bucket, "k", upload, options=RequestOptions()))
+    )
     cluster.pass_time(1)
 
 
@@ -435,7 +443,9 @@ def test_write_is_not_acked_if_the_bucket_was_deleted_during_a_pause(
     monkeypatch.setattr(WriteCoordinator, "write", write_and_sleep)
     with pytest.raises(NoSuchBucket if again else NotReady):
         cluster.run(
-            sleeper.coordinator.put("new", "k", Upload(body=Body(b"x")), options=RequestOptions())
+            sleeper.coordinator.put(
+                PutRequest("new", "k", Upload(body=Body(b"x")), options=RequestOptions())
+            )
         )
 
 
@@ -459,7 +469,9 @@ def test_no_file_is_acknowledged_in_a_bucket_that_other_nodes_know_as_deleted(ag
     cluster.heal("n3")
     store = cluster.nodes["n3"].coordinator.put
     with pytest.raises(QuorumNotMet, match="the bucket was deleted"):
-        cluster.run(store("new", "k", Upload(body=Body(b"x")), options=RequestOptions()))
+        cluster.run(
+            store(PutRequest("new", "k", Upload(body=Body(b"x")), options=RequestOptions()))
+        )
 
 
 def delete_with(

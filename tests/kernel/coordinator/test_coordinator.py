@@ -19,7 +19,7 @@ from dynamo.errors import (
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.inspection import inspect_key
 from dynamo.kernel.coordinator.quorum_options import Defaults, QuorumOptions, resolve_options
-from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.wire.peer_messages import InspectReply
 from tests.kernel.coordinator.test_uploads import stored
@@ -40,7 +40,7 @@ def test_a_node_that_has_not_joined_rejects_every_operation() -> None:
         coordinator.delete_bucket("b"),
         coordinator.find_bucket("b"),
         coordinator.list_buckets(),
-        coordinator.put("b", "k", upload, options=ANY),
+        coordinator.put(PutRequest("b", "k", upload, options=ANY)),
         coordinator.stage(upload, ExitStack()),
         coordinator.delete("b", "k", options=ANY),
         coordinator.get("b", "k", options=ANY),
@@ -57,7 +57,7 @@ def test_operations_in_a_missing_bucket_fail_on_every_node() -> None:
         coordinator = cluster.nodes[at].coordinator
         upload = Upload(body=Body(b"x"))
         for work in (
-            coordinator.put("none", "k", upload, options=ANY),
+            coordinator.put(PutRequest("none", "k", upload, options=ANY)),
             coordinator.get("none", "k", options=ANY),
             coordinator.delete("none", "k", options=ANY),
         ):
@@ -137,7 +137,7 @@ def put_staged(cluster: TestCluster, at: str, key: str, body: bytes, **more: Any
         coordinator = cluster.nodes[at].coordinator
         with ExitStack() as scope:
             staged = await coordinator.stage(Upload(body=Body(body), content_type="a/b"), scope)
-            return await coordinator.put("b", key, staged, options=ANY, **more)
+            return await coordinator.put(PutRequest("b", key, staged, options=ANY, **more))
 
     return cluster.run(both())
 

@@ -9,7 +9,7 @@ import pytest
 from dynamo.errors import AccessDenied, UnsupportedFeature
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.extension_points import CoordinatorExtensions
-from dynamo.kernel.coordinator.requests import STRICT, Upload
+from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
 from dynamo.kernel.model.conditions import Guard
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.versions import VERSIONING
@@ -68,7 +68,9 @@ def test_files_with_versions_are_neither_replaced_nor_shown_outdated() -> None:
 def test_contents_are_neither_stored_in_the_clear_nor_served_encrypted() -> None:
     cluster, bare = with_bare_n1()
     with pytest.raises(UnsupportedFeature, match="encryption"):
-        cluster.run(bare.put("b", "k", Upload(body=Body(b"x"), key=bytes(32)), options=STRICT))
+        cluster.run(
+            bare.put(PutRequest("b", "k", Upload(body=Body(b"x"), key=bytes(32)), options=STRICT))
+        )
     cluster.run(bare.change_documents("b", lambda _: {ENCRYPTION: "AES256"}))
     with pytest.raises(UnsupportedFeature, match="encryption"):
         cluster.put("n1", "k", b"secret")

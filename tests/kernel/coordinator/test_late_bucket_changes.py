@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from dynamo.errors import BadRequest, BucketExists, NoSuchBucket, NotReady, QuorumNotMet
-from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.wire.peer_messages import BucketForward, BucketMerge
 from tests.support.cluster import Body, TestCluster
@@ -43,7 +43,7 @@ def test_an_old_delete_does_not_affect_a_recreated_bucket() -> None:
     cluster.run(coordinator.delete_bucket("new"))
     assert make(cluster, at)[2] is True
     upload = Upload(body=Body(b"x"))
-    cluster.run(coordinator.put("new", "k", upload, options=RequestOptions()))
+    cluster.run(coordinator.put(PutRequest("new", "k", upload, options=RequestOptions())))
     cluster.wake(sleeper)
     for name in cluster.names:
         found = cluster.run(

@@ -10,7 +10,7 @@ import pytest
 from dynamo.errors import MissingChunks
 from dynamo.kernel.coordinator.bodies.downloads import PIECE_BYTES
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
-from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.storage.records.chunk_pins import ChunkPins
 from dynamo.runtime.memory_budget import MemoryBudget
 from tests.support.cluster import Body, TestCluster, body_of
@@ -156,7 +156,7 @@ def test_an_upload_keeps_chunks_that_another_object_shares_and_loses(
     coordinator = cluster.nodes[at].coordinator
 
     def store_other() -> Any:
-        return coordinator.put("b", "other", Upload(body=Body(OLD)), options=options)
+        return coordinator.put(PutRequest("b", "other", Upload(body=Body(OLD)), options=options))
 
     if not is_new:
         cluster.run(store_other())
@@ -167,7 +167,7 @@ def test_an_upload_keeps_chunks_that_another_object_shares_and_loses(
         await coordinator.delete("b", "other", options=options)
 
     upload = Upload(body=Slow(OLD, meanwhile))
-    cluster.run(coordinator.put("b", "k", upload, options=options))
+    cluster.run(coordinator.put(PutRequest("b", "k", upload, options=options)))
     cluster.pass_time(1)
     assert cluster.bodies("n2", "k") == [OLD]
     cluster.run(coordinator.delete("b", "k", options=options))

@@ -9,7 +9,7 @@ from blake3 import blake3
 
 from dynamo.errors import StorageFull
 from dynamo.kernel.coordinator.buckets.space_shortage import SHORTAGE_MIN_S, select_victims
-from dynamo.kernel.coordinator.requests import STRICT, Upload
+from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
@@ -28,7 +28,9 @@ def with_deleted_bucket(content="replica") -> TestCluster:
         cluster.put("n1", "k", DATA)
     if content == "shared":
         cluster.run(node.coordinator.create_bucket("copy", BucketProperties()))
-        cluster.run(node.coordinator.put("copy", "k", Upload(body=Body(DATA)), options=STRICT))
+        cluster.run(
+            node.coordinator.put(PutRequest("copy", "k", Upload(body=Body(DATA)), options=STRICT))
+        )
     if content == "fragment":
         digest = blake3(DATA).digest()
         node.drive.chunks[digest] = DATA

@@ -29,7 +29,7 @@ from dynamo.kernel.coordinator.bodies.uploads import (
     INLINE_MAX,
     StoredBody,
 )
-from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.replica.transfer import NOTIFY_RETRY_S, deliver_record
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.peer_messages import ChunksDiscard
@@ -63,7 +63,7 @@ def test_a_body_of_any_size_can_be_read_through_every_node(size: int, announced:
     cluster = TestCluster(3)
     body = body_of(size)
     work = cluster.nodes["n1"].coordinator.put(
-        "b", "k", Upload(body=Body(body, announced=announced)), options=RequestOptions()
+        PutRequest("b", "k", Upload(body=Body(body, announced=announced)), options=RequestOptions())
     )
     written = cluster.run(work)
     cluster.pass_time(2)
@@ -114,7 +114,7 @@ def test_chunks_are_sent_to_other_nodes_while_the_body_arrives() -> None:
             return await super().read(size)
 
     work = cluster.nodes["n1"].coordinator.put(
-        "b", "k", Upload(body=Slow(BIG)), options=RequestOptions()
+        PutRequest("b", "k", Upload(body=Slow(BIG)), options=RequestOptions())
     )
     cluster.run(work)
     assert seen[-2] == [5, 5, 5]
@@ -157,7 +157,7 @@ def test_an_upload_slows_down_if_fewer_than_w_replicas_keep_up() -> None:
 
     body = body_of(20 * CHUNK_BYTES)
     work = cluster.nodes["n1"].coordinator.put(
-        "b", "k", Upload(body=Counting(body)), options=RequestOptions()
+        PutRequest("b", "k", Upload(body=Counting(body)), options=RequestOptions())
     )
     cluster.run(work)
     assert max(under_way) <= LAG_MAX
@@ -181,7 +181,9 @@ def count_stored_at_each_read(
 
     body = b"".join(b"%100d" % number for number in range(18))
     upload = Upload(body=Slow(body))
-    cluster.run(cluster.nodes["n1"].coordinator.put("b", "k", upload, options=RequestOptions()))
+    cluster.run(
+        cluster.nodes["n1"].coordinator.put(PutRequest("b", "k", upload, options=RequestOptions()))
+    )
     assert cluster.stream("n2", "k") == body
     return seen
 
@@ -228,7 +230,7 @@ def count_chunks_in_flight(cluster: TestCluster, chunks: int) -> list[int]:
 
     body = body_of(chunks * CHUNK_BYTES)
     work = cluster.nodes["n1"].coordinator.put(
-        "b", "k", Upload(body=Counting(body)), options=RequestOptions()
+        PutRequest("b", "k", Upload(body=Counting(body)), options=RequestOptions())
     )
     cluster.run(work)
     # The first chunk is read in two pieces, so the list begins with the second piece.
@@ -256,7 +258,7 @@ def test_upload_that_ends_during_chunk_hashing_frees_its_memory() -> None:
     bodies.in_thread = lambda call: Deferred()
     work = Deferred.fromCoroutine(
         cluster.nodes["n1"].coordinator.put(
-            "b", "k", Upload(body=Body(BIG)), options=RequestOptions()
+            PutRequest("b", "k", Upload(body=Body(BIG)), options=RequestOptions())
         )
     )
     cluster.pass_time(1)
@@ -318,7 +320,11 @@ def test_a_client_that_disconnects_leaves_no_chunks(delay: float) -> None:
         cluster.link("n1", name).chunk_delay = delay
     upload = Upload(body=Body(BIG, breaks_at=4 * CHUNK_BYTES))
     with pytest.raises(BadRequest):
-        cluster.run(cluster.nodes["n1"].coordinator.put("b", "k", upload, options=RequestOptions()))
+        cluster.run(
+            cluster.nodes["n1"].coordinator.put(
+                PutRequest("b", "k", upload, options=RequestOptions())
+            )
+        )
     cluster.pass_time(30)
     assert stored(cluster) == [0] * 3
 
@@ -426,7 +432,11 @@ def test_a_body_over_the_limit_is_rejected(announced: bool) -> None:
     cluster.nodes["n1"].coordinator.bodies.max_bytes = 3 * CHUNK_BYTES
     upload = Upload(body=Body(BIG, announced=announced))
     with pytest.raises(TooLarge):
-        cluster.run(cluster.nodes["n1"].coordinator.put("b", "k", upload, options=RequestOptions()))
+        cluster.run(
+            cluster.nodes["n1"].coordinator.put(
+                PutRequest("b", "k", upload, options=RequestOptions())
+            )
+        )
     cluster.pass_time(5)
     assert stored(cluster) == [0] * 3
 
@@ -540,7 +550,7 @@ def test_stalled_uploads_do_not_delay_others() -> None:
 
     for number in range(200):
         upload = Upload(body=Stalled(BIG))
-        work = coordinator.put("b", f"slow {number}", upload, options=RequestOptions())
+        work = coordinator.put(PutRequest("b", f"slow {number}", upload, options=RequestOptions()))
         uploads.append(Deferred.fromCoroutine(work))
         uploads[-1].addErrback(lambda failure: failure.trap(CancelledError))
     cluster.pass_time(1)
@@ -594,7 +604,9 @@ def test_chunks_in_flight_to_slow_nodes_count_in_the_memory_budget() -> None:
             return await super().read(size)
 
     upload = Upload(body=Looking(body_of(8 * CHUNK_BYTES)))
-    cluster.run(cluster.nodes["n1"].coordinator.put("b", "k", upload, options=RequestOptions()))
+    cluster.run(
+        cluster.nodes["n1"].coordinator.put(PutRequest("b", "k", upload, options=RequestOptions()))
+    )
     assert max(used) >= 2 * CHUNK_BYTES
     cluster.pass_time(5)
     assert budget.used == 0

@@ -10,7 +10,7 @@ import pytest
 
 from dynamo.errors import QuorumNotMet
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
-from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.model.actors import node_of
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.peer_messages import Merge, Reserve
@@ -207,7 +207,7 @@ def test_owners_of_a_ring_that_appears_during_an_upload_get_the_chunks() -> None
     cluster.found(*OLD)
     upload = Upload(body=Late(BIG, cluster))
     coordinator = cluster.nodes["n1"].coordinator
-    written = cluster.run(coordinator.put("b", "k", upload, options=RequestOptions()))
+    written = cluster.run(coordinator.put(PutRequest("b", "k", upload, options=RequestOptions())))
     assert len({*written.replicas} & {*NEW}) >= 2
     cluster.pass_time(2)
     assert holders(cluster) == {*OLD, *NEW}
@@ -248,7 +248,7 @@ def test_a_larger_ring_that_appears_during_an_upload_gets_all_its_replicas(
     cluster.found(*members)
     upload = Upload(body=Late(BIG, cluster))
     coordinator = cluster.nodes["n1"].coordinator
-    written = cluster.run(coordinator.put("b", "k", upload, options=RequestOptions()))
+    written = cluster.run(coordinator.put(PutRequest("b", "k", upload, options=RequestOptions())))
     assert len({*written.replicas} & {*NEW}) >= 2
     cluster.pass_time(2)
     assert holders(cluster) == {*members, *NEW}

@@ -48,7 +48,7 @@ from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
-from dynamo.kernel.coordinator.requests import STRICT, Upload, WriteResult
+from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload, WriteResult
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, SYSTEM_META_PREFIX
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, encode_parts
 from dynamo.kernel.model.formats.upload_names import part_key
@@ -212,16 +212,20 @@ async def _claim_and_write(
 
     try:
         write_result = await store.coordinator.put(
-            call.bucket,
-            call.key,
-            object_upload,
-            before_write=require_claim,
-            options=STRICT,
-            condition=condition,
-            # Each conditional completion must evaluate its condition again.
-            attempt=outcome.completion_attempt if condition is None else read_attempt(call.request),
-            client_left=call.request.check_client_left,
-            author=call.access.author(),
+            PutRequest(
+                call.bucket,
+                call.key,
+                object_upload,
+                before_write=require_claim,
+                options=STRICT,
+                condition=condition,
+                # Each conditional completion must evaluate its condition again.
+                attempt=outcome.completion_attempt
+                if condition is None
+                else read_attempt(call.request),
+                client_left=call.request.check_client_left,
+                author=call.access.author(),
+            )
         )
     except CallersFault as error:
         # A conditional write may have sent a proposal before its client left.

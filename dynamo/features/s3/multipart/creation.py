@@ -28,7 +28,7 @@ from dynamo.features.s3.uploads import DEFAULT_TYPE
 from dynamo.features.s3.xml import element, xml_response
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request_body import BufferedBody
-from dynamo.kernel.coordinator.requests import STRICT, Upload
+from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
 from dynamo.kernel.model.formats.upload_names import make_upload_id, marker_key
 from dynamo.rest.parameters import read_attempt
 
@@ -66,11 +66,13 @@ async def create_upload(store: S3Store, call: S3Call) -> HttpResponse:
             upload_id,
         )
     write_result = await store.coordinator.put(
-        call.bucket,
-        marker_key(call.key, upload_id),
-        upload,
-        options=STRICT,
-        client_left=call.request.check_client_left,
+        PutRequest(
+            call.bucket,
+            marker_key(call.key, upload_id),
+            upload,
+            options=STRICT,
+            client_left=call.request.check_client_left,
+        )
     )
     elements = (
         element("Bucket", call.bucket),

@@ -10,7 +10,7 @@ import attrs
 from dynamo.features.s3.multipart.stored_parts import find_parts, find_upload_ids, join_chunks
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.coordinator.version_import import VersionImport
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.upload_names import make_upload_id, marker_key, part_key
@@ -46,7 +46,7 @@ class ImportUploads:
         upload_id = make_upload_id(coordinator.wall_ms(), content_name)
         marker_upload = Upload(body=BufferedBody(b""), is_plain=True, is_counted=not checks_quota)
         await coordinator.put(
-            bucket_name, marker_key(key, upload_id), marker_upload, options=self.options
+            PutRequest(bucket_name, marker_key(key, upload_id), marker_upload, options=self.options)
         )
         return upload_id, []
 

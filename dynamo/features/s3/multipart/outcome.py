@@ -21,7 +21,7 @@ from dynamo.errors import DynamoError, NotReady
 from dynamo.features.s3.multipart.stored_parts import close_upload, delete_parts, remove_upload
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, Upload
+from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, PutRequest, Upload
 from dynamo.kernel.model.formats.upload_names import claims_prefix, list_key, marker_key
 from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES
 from dynamo.runtime.outcomes import gather_in_batches, gather_results
@@ -172,7 +172,7 @@ class UploadOutcome:
             body=BufferedBody(b""), is_counted=True, is_plain=True, is_new_key=True
         )
         await self.coordinator.put(
-            self.bucket, self._claim, claim_upload, context={}, options=STRICT
+            PutRequest(self.bucket, self._claim, claim_upload, context={}, options=STRICT)
         )
 
     async def _find_claims(self) -> tuple[ListEntry, ...]:

@@ -12,7 +12,7 @@ from dynamo.features.s3.checksums import DEFAULT_ALGORITHM, ChecksumType
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.store import S3Store
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
-from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, Upload
+from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, PutRequest, Upload
 from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
 from dynamo.kernel.model.formats.upload_names import MARKERS, marker_key, part_key, split_marker
 from dynamo.kernel.model.record import Version
@@ -93,12 +93,14 @@ async def store_part_record(
 
     async def store_and_verify() -> Version:
         write_result = await store.coordinator.put(
-            call.bucket,
-            key,
-            body,
-            options=STRICT,
-            attempt=attempt,
-            client_left=call.request.check_client_left,
+            PutRequest(
+                call.bucket,
+                key,
+                body,
+                options=STRICT,
+                attempt=attempt,
+                client_left=call.request.check_client_left,
+            )
         )
         assert write_result.version is not None
         try:
