@@ -103,10 +103,8 @@ def main() -> None:
     ]
     head = [f"{options.files:,} files", "s", *(f"n{number}, CPU s" for number in range(1, 5))]
     ratio = left.seconds / joined.seconds
-    summary = (
-        f"The leave takes {ratio:.2f} times as long as the join "
-        f"(at most {RATIO_MAX:g}: {verdict(ratio <= RATIO_MAX)}). Failed writes: {failed}."
-    )
+    say(f"A ratio of at most {RATIO_MAX:g}: {verdict(ratio <= RATIO_MAX)}")
+    summary = f"The leave takes {ratio:.2f} times as long as the join. Failed writes: {failed}."
     publish(f"{format_table(head, rows)}\n\n{summary}", options.page, "decommission")
 
 

@@ -23,7 +23,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, nullcontext
 from dataclasses import replace
 from functools import partial
-from itertools import cycle, product
+from itertools import cycle, pairwise, product
 from pathlib import Path
 
 from bench.harness.balancer import running_balancer
@@ -37,12 +37,11 @@ from bench.harness.nodes import (
     ROOT,
     SECRET,
     TWISTD,
-    describe_machine,
     free_port,
     wait_for_ring,
 )
-from bench.harness.report import format_table, make_parser, publish, say
-from bench.harness.stores import OTHERS, Store, enter_namespace, patiently
+from bench.harness.report import format_range, format_table, make_parser, publish, say
+from bench.harness.stores import LABELS, OTHERS, Store, describe_setup, enter_namespace, patiently
 
 PHASES = ("healthy", "stalls", "slow disk", "distant")
 OBJECTS = 200
@@ -98,11 +97,12 @@ async def offer_load(loads: list[tuple[LoadGenerator, float]], seconds: int) -> 
     return results
 
 
-def format_p99(results: list[Result]) -> str:
+def format_p99(results: list[Result], rounds: int) -> str:
+    """Return the p99 in ms of so many consecutive parts of a load, and the number of failures."""
+    bounds = [len(results) * number // rounds for number in range(rounds + 1)]
+    p99_ms = [1e3 * percentile_s(results[start:end], 0.99) for start, end in pairwise(bounds)]
     failures = sum(not result.is_ok for result in results)
-    return f"{1e3 * percentile_s(results, 0.99):.0f}" + (
-        f" ({failures} failed)" if failures else ""
-    )
+    return format_range(p99_ms) + (f", {failures} failed" if failures else "")
 
 
 def prepare_store(name: str, store: Store, options: argparse.Namespace, stack: ExitStack) -> None:
@@ -120,7 +120,7 @@ def prepare_store(name: str, store: Store, options: argparse.Namespace, stack: E
         patiently(partial(replace(store, ports=[port]).ask, "PUT", f"read/{number}", body))
 
 
-def measure(name: str, count: int, options: argparse.Namespace) -> Iterator[str]:
+def measure(name: str, count: int, options: argparse.Namespace) -> Iterator[tuple[str, str]]:
     """Yield the p99 of GET and PUT for each of `PHASES`."""
     with scratch_folder() as folder, ExitStack() as stack:
         faulty = FaultyMachine(folder, stack)
@@ -144,15 +144,17 @@ def measure(name: str, count: int, options: argparse.Namespace) -> Iterator[str]
         )
         asyncio.run(offer_load(loads, WARM_UP_S))
         for phase, fault in zip(PHASES, faults, strict=True):
-            time.sleep(RECOVERY_S)
+            if phase not in PHASES[:2]:  # Only these follow a fault.
+                time.sleep(RECOVERY_S)
             with fault:
                 results = asyncio.run(offer_load(loads, options.seconds))
-            get, put, faulty_get, faulty_put = map(format_p99, results)
+            cells = (format_p99(load_results, options.rounds) for load_results in results)
+            get, put, faulty_get, faulty_put = cells
             say(
                 f"{name}, {count} nodes, {phase}: {get} / {put} ms; "
                 f"through the faulty node {faulty_get} / {faulty_put} ms"
             )
-            yield f"{get} / {put}"
+            yield get, put
 
 
 def main() -> None:
@@ -162,16 +164,18 @@ def main() -> None:
     parser.add_argument("--rate", type=float, default=40, help="GETs, and PUTs, per second")
     parser.add_argument("--kib", type=int, default=4, help="the size of an object")
     parser.add_argument("--seconds", type=int, default=20, help="the duration of each fault")
+    parser.add_argument("--rounds", type=int, default=3, help="the parts of that duration")
     parser.add_argument("--sloppy", action="store_true", help="use a default REST bucket")
     options = parser.parse_args()
     enter_namespace(options.stores)
-    rows = [
-        ["dynamo" if name == "ours" else name, count, *measure(name, count, options)]
-        for count, name in product(options.sizes, options.stores)
-    ]
-    table = format_table(["p99 of GET / PUT, ms", "nodes", *PHASES], rows)
-    load = f"{options.rate:g} GETs and PUTs of {options.kib} KiB per second each"
-    publish(f"{describe_machine()}; {load}.\n\n{table}", options.page, "gray")
+    rows = []
+    for count, name in product(options.sizes, options.stores):
+        gets, puts = zip(*measure(name, count, options), strict=True)
+        rows.append([f"{LABELS.get(name, name)} GET", count, *gets])
+        rows.append([f"{LABELS.get(name, name)} PUT", count, *puts])
+    table = format_table(["p99, ms", "nodes", *PHASES], rows)
+    load = f"{options.rate:g} GETs and PUTs of {options.kib} KiB per second each."
+    publish(f"{describe_setup(options.stores)}\n{load}\n\n{table}", options.page, "gray")
 
 
 if __name__ == "__main__":

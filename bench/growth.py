@@ -11,7 +11,7 @@ import json
 from bench.harness.clusters import scratch_folder
 from bench.harness.direct_fill import fill_all
 from bench.harness.nodes import MIB, Process, metric, start_nodes, wait_until
-from bench.harness.report import format_table, make_parser, publish
+from bench.harness.report import format_range, format_table, make_parser, publish
 from bench.refill import upload
 
 SMALL_BYTES, LARGE_BYTES = 100, 64 * MIB
@@ -23,7 +23,21 @@ def has_trees(node: Process) -> bool:
     return any(t["name"] == "census" and t["done"] and t["state"] == "idle" for t in tasks)
 
 
-def measure(small: int, large: int) -> list[str]:
+def restart_and_scrub(node: Process) -> tuple[float, ...]:
+    """Return the figures of `COLUMNS` for a node that was killed."""
+    node.restart()
+    wait_until("repair can run", lambda: has_trees(node), 3600)
+    start_s = node.cpu()
+    heap_bytes = node.memory()["RssAnon"]
+    node.require("POST", "/v1/background/scrub/hurry")
+    scrub_s = wait_until(
+        "the scrub has ended", lambda: metric([node], "dynamo_scrub_passes_total") > 0, 3600
+    )
+    metadata_bytes = metric([node], "dynamo_store_bytes")
+    return start_s, heap_bytes / MIB, metadata_bytes / MIB, scrub_s, node.cpu() - start_s
+
+
+def measure(small: int, large: int, rounds: int) -> list[str]:
     """Return the figures for a node with so many small and large files."""
     with scratch_folder() as folder:
         (node,) = start_nodes(folder, 1, processes=1)
@@ -32,16 +46,11 @@ def measure(small: int, large: int) -> list[str]:
             wait_until("the trees are stored", lambda: has_trees(node), 60)
             node.kill()
             fill_all([folder / node.name / "store"], "logs/2026", 1, small, SMALL_BYTES)
-            node.restart()
-            wait_until("repair can run", lambda: has_trees(node), 3600)
-            start_s, heap = node.cpu(), node.memory()["RssAnon"]
-            node.require("POST", "/v1/background/scrub/hurry")
-            scrub_s = wait_until(
-                "the scrub has ended", lambda: metric([node], "dynamo_scrub_passes_total") > 0, 3600
-            )
-            store = metric([node], "dynamo_store_bytes")
-            figures = start_s, heap / MIB, store / MIB, scrub_s, node.cpu() - start_s
-            return [f"{each:.1f}" for each in figures]
+            figures = []
+            for _ in range(rounds):
+                figures.append(restart_and_scrub(node))
+                node.kill()
+            return [format_range(column) for column in zip(*figures, strict=True)]
         finally:
             node.stop()
 
@@ -50,9 +59,11 @@ def main() -> None:
     parser = make_parser(__doc__)
     parser.add_argument("--small", type=int, nargs="*", default=[30_000, 300_000], help="files")
     parser.add_argument("--large", type=int, nargs="*", default=[16], help="files of 64 MiB")
+    parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
-    rows = [(f"{count:,} files of {SMALL_BYTES} B", *measure(count, 0)) for count in options.small]
-    rows += [(f"{count:,} files of 64 MiB", *measure(0, count)) for count in options.large]
+    cases = [(f"{count:,} files of {SMALL_BYTES} B", count, 0) for count in options.small]
+    cases += [(f"{count:,} files of 64 MiB", 0, count) for count in options.large]
+    rows = [(label, *measure(small, large, options.rounds)) for label, small, large in cases]
     publish(format_table(COLUMNS, rows), options.page, "growth")
 
 

@@ -22,7 +22,7 @@ from pathlib import Path
 
 from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import MIB, ROOT, Process, ask, start_nodes, stop_all, wait_until
-from bench.harness.report import format_table, make_parser, publish, verdict
+from bench.harness.report import format_table, make_parser, publish, say, verdict
 
 SAMPLE_S = 0.02
 TRIES = 60
@@ -150,7 +150,8 @@ def main() -> None:
     title = f"{options.clients} clients, files of {options.mib} MiB"
     table = format_table((title, "s", "retries", *(f"{node.name}, MiB" for node in nodes)), rows)
     is_within = all(int(grown) <= limit for row in rows for grown in row[3:])
-    publish(f"{table}\n\nWithin {limit} MiB: {verdict(is_within)}", options.page, "memory")
+    say(f"Within {limit} MiB: {verdict(is_within)}")
+    publish(table, options.page, "memory")
 
 
 if __name__ == "__main__":

@@ -186,13 +186,15 @@ class Benchmark:
         share = goodput(during, self.seconds) / capacity
         recovery = recovery_s(afterwards, normal_s)
         late = [each for each in during[-len(during) // 4 :] if each.is_ok]
+        say(f"More than {GOODPUT_MIN:.0%} of the capacity: {verdict(share > GOODPUT_MIN)}")
+        say(f"Normal latency within {RECOVERY_MAX_S} s: {verdict(recovery <= RECOVERY_MAX_S)}")
         rows = [
-            ["successful, of the capacity", f"{share:.0%} {verdict(share > GOODPUT_MIN)}"],
+            ["successful, of the capacity", f"{share:.0%}"],
             ["their p99 in the last quarter", f"{percentile_s(late, 0.99):.1f} s"],
             ["refused with 503", sum(each.status == 503 for each in during)],
             ["failed otherwise", sum(not each.is_ok and each.status != 503 for each in during)],
             ["reports that a node is down", len(list_down_reports(self.store.servers))],
-            ["latency is normal after", f"{recovery} s {verdict(recovery <= RECOVERY_MAX_S)}"],
+            ["latency is normal after", f"{recovery} s"],
         ]
         return format_table([f"At twice the capacity for {self.seconds} s", ""], rows)
 

@@ -16,48 +16,83 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import ExitStack
+from pathlib import Path
 from statistics import median
 
-from bench.harness.nodes import describe_machine, list_down_reports
-from bench.harness.report import format_table, make_parser, publish, say
+from bench.harness.nodes import list_down_reports
+from bench.harness.report import format_range, format_table, make_parser, publish, say
 from bench.harness.s3_jobs import JOBS, Price
-from bench.harness.stores import balanced_store, enter_namespace
+from bench.harness.stores import LABELS, OTHERS, balanced_store, describe_setup, enter_namespace
 
-STORES = ("ours", "weed", "garage", "minio", "ours-tls", "minio-tls")
+CPU_LOADS = ("PUT 4 KiB, 32 clients", "GET 4 KiB, 32 clients")
+"""The loads whose CPU time has a row in the table."""
+
+Prices = dict[str, dict[str, list[Price]]]
+"""The prices of the rounds, by load and store."""
 
 
-def compare(names: Sequence[str], jobs: Sequence[str], rounds: int, seconds: int) -> str:
-    """Run the jobs on all stores, and return a table of the medians."""
-    prices: dict[str, dict[str, list[Price]]] = {}
+def compare(names: Sequence[str], jobs: Sequence[str], rounds: int, seconds: int) -> Prices:
+    """Run the jobs on all stores."""
+    prices: Prices = {}
     with ExitStack() as stack:
         stores = {name: stack.enter_context(balanced_store(name)) for name in names}
         for number in range(rounds):
             for job in jobs:
                 for name in names[:: -1 if number % 2 else 1]:
-                    for what, price in JOBS[job](stores[name], f"{job}/{number}/", seconds):
-                        say(f"round {number + 1}, {what}, {name}: {_format_price([price])}")
-                        prices.setdefault(what, {}).setdefault(name, []).append(price)
+                    for load, price in JOBS[job](stores[name], f"{job}/{number}/", seconds):
+                        cost = f"{price.wall:.2f} ms, {price.cpu:.2f} ms of CPU"
+                        say(f"round {number + 1}, {load}, {name}: {cost}")
+                        prices.setdefault(load, {}).setdefault(name, []).append(price)
         for name in sorted({"ours", "ours-tls"} & stores.keys()):
             reports = list_down_reports(stores[name].servers)
             say(f"{name}: {len(reports)} reports of a live node as down")
-    rows = [[what, *(_format_price(row[name]) for name in names)] for what, row in prices.items()]
-    return f"{describe_machine()}.\n\n" + format_table(["ms: wall (CPU)", *names], rows)
+    return prices
 
 
-def _format_price(prices: Sequence[Price]) -> str:
-    wall, cpu, _ = (float(f"{median(each):.3g}") for each in zip(*prices, strict=True))
-    return f"{wall:g} ({cpu:g})"
+def format_prices(prices: Prices, names: Sequence[str]) -> str:
+    """Return the table of absolute costs."""
+    rows = []
+    failures = dict.fromkeys(names, 0)
+    for load, by_store in prices.items():
+        elapsed_ms = ([price.wall for price in by_store[name]] for name in names)
+        rows.append([load, *map(format_range, elapsed_ms)])
+        if load in CPU_LOADS:
+            cpu_ms = ([price.cpu for price in by_store[name]] for name in names)
+            rows.append(["its CPU time", *map(format_range, cpu_ms)])
+        for name in names:
+            failures[name] += sum(price.failed for price in by_store[name])
+    if any(failures.values()):
+        rows.append(["failed requests", *failures.values()])
+    table = format_table(["ms per request", *(LABELS[name] for name in names)], rows)
+    return f"{describe_setup(names)}\n\n{table}"
+
+
+def format_headlines(prices: Prices, names: Sequence[str]) -> str:
+    """Return the table of this store's median speed as a multiple of each other's, without TLS."""
+    peers = [name for name in names if name in OTHERS]
+    rows = []
+    for load, by_store in prices.items():
+        elapsed_ms = {name: median(price.wall for price in by_store[name]) for name in names}
+        ratios = (elapsed_ms[name] / elapsed_ms["ours"] for name in peers)
+        rows.append([load, *(f"{ratio:.{2 if ratio < 1 else 1}f}" for ratio in ratios)])
+    return format_table(["dynamo's speed relative to", *(LABELS[name] for name in peers)], rows)
 
 
 def main() -> None:
     parser = make_parser(__doc__)
-    parser.add_argument("--stores", nargs="+", choices=STORES, default=STORES)
+    parser.add_argument("--stores", nargs="+", choices=LABELS, default=list(LABELS))
     parser.add_argument("--jobs", nargs="+", choices=JOBS, default=list(JOBS))
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=3, help="how long each load runs")
-    given = parser.parse_args()
-    enter_namespace(given.stores)
-    publish(compare(given.stores, given.jobs, given.rounds, given.seconds), given.page, "peers")
+    parser.add_argument("--headlines", type=Path, help="put the ratios into this Markdown page")
+    options = parser.parse_args()
+    if options.headlines and "ours" not in options.stores:
+        parser.error("--headlines compares with the store `ours`. Add it to --stores.")
+    enter_namespace(options.stores)
+    prices = compare(options.stores, options.jobs, options.rounds, options.seconds)
+    publish(format_prices(prices, options.stores), options.page, "peers")
+    if options.headlines:
+        publish(format_headlines(prices, options.stores), options.headlines, "headlines")
 
 
 if __name__ == "__main__":

@@ -114,11 +114,12 @@ def main() -> None:
         failed = sum(not result.is_ok for result in sent)
         rows.append((name, f"{ended - began:.1f}", len(sent), failed, f"{p99_s[name] * 1000:.1f}"))
     slowdown = p99_s["rebuild"] / p99_s["healthy"]
+    say(f"At most {MOVED_MAX:g} times the lost bytes moved: {verdict(moved / lost <= MOVED_MAX)}")
+    say(f"At most {SLOWDOWN_MAX:g} times the healthy p99: {verdict(slowdown <= SLOWDOWN_MAX)}")
     summary = (
-        f"{moved / MIB:.0f} MiB were moved for {lost / MIB:.0f} MiB lost: {moved / lost:.2f} times "
-        f"(at most {MOVED_MAX:g}: {verdict(moved / lost <= MOVED_MAX)}), at "
-        f"{moved / MIB / change.seconds:.1f} MiB/s.\nThe p99 is {slowdown:.1f} times the healthy "
-        f"one (at most {SLOWDOWN_MAX:g}: {verdict(slowdown <= SLOWDOWN_MAX)})."
+        f"{moved / MIB:.0f} MiB were moved for {lost / MIB:.0f} MiB lost: {moved / lost:.2f} "
+        f"times, at {moved / MIB / change.seconds:.1f} MiB/s.\n"
+        f"The p99 is {slowdown:.1f} times the healthy one."
     )
     table = format_table(("phase", "s", "requests", "failed", "p99, ms"), rows)
     publish(f"{table}\n\n{summary}", options.page, "rebuild")

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable
 from statistics import fmean
 
-from bench.harness.report import format_table, make_parser, publish
+from bench.harness.report import format_table, make_parser, publish, say
 from dynamo.kernel.hosts import member_name
 from dynamo.kernel.ring.ring import Ring, RingMember
 
@@ -82,9 +82,10 @@ def describe(rows: list[tuple[int, int, int]], runs_of: Callable[[int], int]) ->
     for size, partitions, zones in rows:
         runs = runs_of(size * partitions)
         balance, join, leave, seconds = measure(size, partitions, runs, zones)
-        figures = [f"{balance:.2f}", f"{join:.2f}", f"{leave:.2f}", f"{seconds:.2f}"]
-        found.append([size, zones, partitions, round(partitions * COPIES / size), *figures])
-    head = ["nodes", "zones", "Q", "replicas per node", "efficiency", "join", "leave", "build, s"]
+        figures = [f"{balance:.2f}", f"{join:.2f}", f"{leave:.2f}"]
+        say(f"{size} nodes, {partitions} partitions: built in {seconds:.2f} s")
+        found.append([size, zones, partitions, *figures])
+    head = ["nodes", "zones", "partitions", "efficiency", "join", "leave"]
     return format_table(head, found, labels=0)
 
 
@@ -204,7 +205,7 @@ def main() -> None:
         rows = [(size, partitions, 1) for size, partitions in ROWS] + ZONED
         table = describe(rows, lambda work: max(2, min(20, 8_000_000 // work)))
         publish(table, arguments.page, "ring")
-    publish(describe_fragments(), arguments.page, "fragments")
+    print(f"\n{describe_fragments()}")
     strategies(3 if arguments.quick else 20)
 
 

@@ -1,5 +1,6 @@
-"""Measures the CPU time of a 4 KiB PUT and GET by cluster size, beside Garage and MinIO.
+"""Measures the CPU time of a PUT, a GET and a listing by cluster size, beside Garage and MinIO.
 
+PUT and GET have 4 KiB, and are shown as multiples of their cost on the smallest cluster.
 One cluster runs at a time, with 128 S3 clients behind HAProxy. `make bench NAME=peers ARGS=--help`
 describes the stores and how to install them. For this store, each round also shows whether a node
 was reported as down.
@@ -20,11 +21,11 @@ import msgspec
 
 from bench.harness.chart import Panel, draw_bar_chart
 from bench.harness.nodes import KIB, describe_machine, list_down_reports
-from bench.harness.report import format_table, make_parser, publish, say
-from bench.harness.s3_jobs import put_and_get
-from bench.harness.stores import balanced_store, enter_namespace
+from bench.harness.report import format_range, format_table, make_parser, publish, say
+from bench.harness.s3_jobs import JOBS, put_and_get
+from bench.harness.stores import LABELS, balanced_store, describe_setup, enter_namespace
 
-LABELS = {"ours": "dynamo", "ours-tls": "dynamo, TLS", "garage": "Garage", "minio": "MinIO"}
+STORES = ("ours", "ours-tls", "garage", "minio")
 METHODS = ("PUT", "GET")
 CLIENTS = 128
 
@@ -37,11 +38,17 @@ class Round(msgspec.Struct):
     down_reports: int | None
     """How often a node was reported as down, or None for the other stores."""
 
+    listing_cpu_ms: float | None = None
+    """The CPU time of a small listing, or None in a file from an earlier release."""
+
 
 class Results(msgspec.Struct):
     machine: str
     rounds: dict[int, dict[str, list[Round]]] = {}
     """The rounds by cluster size and store."""
+
+    setup: str = ""
+    """The machine and the stores' versions in the latest run."""
 
 
 def measure(name: str, size: int, rounds: int, seconds: int) -> Iterator[Round]:
@@ -56,11 +63,14 @@ def measure(name: str, size: int, rounds: int, seconds: int) -> Iterator[Round]:
             say(f"{reported} reports of a live node as down during startup")
         for number in range(1, rounds + 1):
             put, get = (price for _, price in job(store, f"{number}/", seconds))
-            result = Round({"PUT": put.cpu, "GET": get.cpu}, put.failed + get.failed, None)
+            ((_, listing),) = JOBS["list-small"](store, f"{number}/", seconds)
+            failures = put.failed + get.failed + listing.failed
+            result = Round({"PUT": put.cpu, "GET": get.cpu}, failures, None, listing.cpu)
             text = (
                 f"{name}, {size} nodes, round {number}: "
                 f"PUT {put.cpu:.2f} ms of CPU at {1e3 / put.wall:.0f}/s, "
-                f"GET {get.cpu:.2f} ms at {1e3 / get.wall:.0f}/s, {result.failed_requests} failed"
+                f"GET {get.cpu:.2f} ms at {1e3 / get.wall:.0f}/s, "
+                f"listing {listing.cpu:.2f} ms, {failures} failed"
             )
             if name.startswith("ours"):
                 result.down_reports = len(list_down_reports(store.servers)) - reported
@@ -70,25 +80,43 @@ def measure(name: str, size: int, rounds: int, seconds: int) -> Iterator[Round]:
             yield result
 
 
-def format_results(results: Results) -> str:
+def format_growth(results: Results) -> str:
+    """Return the costs of PUT and GET as multiples of the store's median on the fewest nodes."""
     rows = []
-    for name, size in product(LABELS, sorted(results.rounds)):
-        if rounds := results.rounds[size].get(name):
-            costs = ([each.cpu_ms[method] for each in rounds] for method in METHODS)
-            cells = [f"{median(each):.1f} ({max(each):.1f})" for each in costs]
-            failed = sum(each.failed_requests for each in rounds)
-            down = sum(each.down_reports or 0 for each in rounds) if name.startswith("ours") else ""
-            rows.append([LABELS[name], size, len(rounds), *cells, failed, down])
-    head = ["CPU ms: median (worst)", "nodes", "rounds", *METHODS, "failed", "reported as down"]
-    return f"{results.machine}.\n\n{format_table(head, rows)}"
+    smallest, *sizes = sorted(results.rounds)
+    for name, size in product(STORES, sizes):
+        base_rounds = results.rounds[smallest].get(name)
+        rounds = results.rounds[size].get(name)
+        if base_rounds and rounds:
+            cells = []
+            for method in METHODS:
+                base_ms = median(each.cpu_ms[method] for each in base_rounds)
+                cells.append(format_range([each.cpu_ms[method] / base_ms for each in rounds]))
+            rows.append([LABELS[name], size, *cells, sum(each.failed_requests for each in rounds)])
+    return format_table([f"CPU relative to {smallest} nodes", "nodes", *METHODS, "failed"], rows)
+
+
+def format_listings(results: Results) -> str:
+    """Return the CPU time of a small listing, by store and cluster size."""
+    rows = []
+    sizes = sorted(results.rounds)
+    for name in STORES:
+        cells = []
+        for size in sizes:
+            rounds = results.rounds[size].get(name, [])
+            cpu_ms = [each.listing_cpu_ms for each in rounds if each.listing_cpu_ms is not None]
+            cells.append(format_range(cpu_ms) if cpu_ms else "")
+        if any(cells):
+            rows.append([LABELS[name], *cells])
+    return format_table(["CPU ms", *(f"{size} nodes" for size in sizes)], rows)
 
 
 def draw_results(results: Results) -> str:
     def make_panel(method: str) -> Panel:
         return {
             f"{size} nodes": {
-                label: median(each.cpu_ms[method] for each in stores[name])
-                for name, label in LABELS.items()
+                LABELS[name]: median(each.cpu_ms[method] for each in stores[name])
+                for name in STORES
                 if name in stores
             }
             for size, stores in sorted(results.rounds.items())
@@ -96,12 +124,12 @@ def draw_results(results: Results) -> str:
 
     title = "CPU milliseconds per request, all nodes together (lower is better)"
     panels = {f"{method} 4 KiB": make_panel(method) for method in METHODS}
-    return draw_bar_chart(title, list(LABELS.values()), panels)
+    return draw_bar_chart(title, [LABELS[name] for name in STORES], panels)
 
 
 def main() -> None:
     parser = make_parser(__doc__)
-    parser.add_argument("--stores", nargs="+", choices=LABELS, default=list(LABELS))
+    parser.add_argument("--stores", nargs="+", choices=STORES, default=STORES)
     parser.add_argument("--sizes", nargs="+", type=int, default=[3, 12, 30])
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=3, help="how long each load runs")
@@ -115,6 +143,7 @@ def main() -> None:
         if results.machine != describe_machine():
             parser.error(f"{given.results} is from another machine. Choose a new file.")
         enter_namespace(given.stores)
+        results.setup = describe_setup(given.stores)
         for size, name in product(given.sizes, given.stores):
             rounds = list(measure(name, size, given.rounds, given.seconds))
             results.rounds.setdefault(size, {})[name] = rounds
@@ -122,7 +151,9 @@ def main() -> None:
                 given.results.write_bytes(msgspec.json.encode(results) + b"\n")
     if not results.rounds:
         parser.error("There are no results. Pass the file of an earlier run as --results.")
-    publish(format_results(results), given.page, "scaling")
+    setup = results.setup or f"{results.machine}."
+    publish(f"{setup}\n\n{format_growth(results)}", given.page, "scaling")
+    publish(format_listings(results), given.page, "listing")
     if given.chart:
         given.chart.write_text(draw_results(results))
 

@@ -7,6 +7,7 @@ as a hard disk does. Requires a C compiler.
 
 from __future__ import annotations
 
+import argparse
 import os
 import shutil
 import subprocess
@@ -16,7 +17,7 @@ from unittest.mock import patch
 
 from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import MIB, ROOT, Process, start_nodes, stop_all, wait_until
-from bench.harness.report import format_table, make_parser, publish
+from bench.harness.report import format_range, format_table, make_parser, publish
 from bench.refill import has_recovered, is_idle, upload
 
 
@@ -46,23 +47,36 @@ def measure(folder: Path, tree: Path, files: int, size: int) -> dict[str, tuple[
         stop_all(nodes)
 
 
+def measure_with_delay(delay_ms: int, options: argparse.Namespace) -> dict[str, tuple[float, int]]:
+    """Run `measure` on new nodes whose syncs are counted and delayed."""
+    with scratch_folder() as folder:
+        source = ROOT / "bench/harness/slow_syncs.c"
+        library = f"{folder}/slow_syncs.so"
+        subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
+        log = f"{folder}/syncs"
+        with patch.dict(os.environ, LD_PRELOAD=library, SYNC_LOG=log, SYNC_DELAY_MS=str(delay_ms)):
+            return measure(folder, options.tree, options.files, options.mib * MIB)
+
+
 def main() -> None:
     parser = make_parser(__doc__)
     parser.add_argument("--files", type=int, default=32)
     parser.add_argument("--mib", type=int, default=64, help="the size of each file")
     parser.add_argument("--delay-ms", type=int, default=10)
+    parser.add_argument("--delayed-only", action="store_true", help="skip the run without a delay")
     parser.add_argument("--tree", type=Path, default=ROOT, help="the checkout to measure")
+    parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
-    mib, rows = options.files * options.mib, []
-    for delay in ("0", str(options.delay_ms)):
-        with scratch_folder() as folder:
-            source, library = ROOT / "bench/harness/slow_syncs.c", f"{folder}/slow_syncs.so"
-            subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
-            log = f"{folder}/syncs"
-            with patch.dict(os.environ, LD_PRELOAD=library, SYNC_LOG=log, SYNC_DELAY_MS=delay):
-                results = measure(folder, options.tree, options.files, options.mib * MIB)
-        for name, (seconds, syncs) in results.items():
-            rows.append((name, delay, f"{mib / seconds:.0f}", f"{syncs * 1024 / mib:.0f}"))
+    mib = options.files * options.mib
+    rows = []
+    delays_ms = [options.delay_ms] if options.delayed_only else [0, options.delay_ms]
+    for delay_ms in delays_ms:
+        rounds = [measure_with_delay(delay_ms, options) for _ in range(options.rounds)]
+        for phase in rounds[0]:
+            costs = [phases[phase] for phases in rounds]
+            rates = [mib / seconds for seconds, _ in costs]
+            syncs_per_gib = [syncs * 1024 / mib for _, syncs in costs]
+            rows.append((phase, delay_ms, format_range(rates), format_range(syncs_per_gib)))
     title = f"{options.files} files of {options.mib} MiB"
     table = format_table((title, "sync delay, ms", "MiB/s", "syncs per GiB"), rows)
     publish(table, options.page, "syncs")

@@ -6,6 +6,7 @@ import argparse
 import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
+from statistics import median
 
 
 def make_parser(docstring: str | None) -> argparse.ArgumentParser:
@@ -23,8 +24,16 @@ def say(text: str) -> None:
 
 
 def verdict(is_met: bool) -> str:
-    """Return the word that follows a target."""
+    """Return the word that follows a target. A benchmark passes it to `say`, not `publish`."""
     return "ok" if is_met else "MISSED"
+
+
+def format_range(figures: Sequence[float]) -> str:
+    """Return the median of the rounds, with the lowest and the highest figure in parentheses."""
+    middle = median(figures)
+    decimals = 2 if middle < 1 else 1 if middle < 20 else 0
+    extremes = (f"{figure:.{decimals}f}" for figure in (min(figures), max(figures)))
+    return "{:.{}f} ({}\N{EN DASH}{})".format(middle, decimals, *extremes)
 
 
 def format_table(head: Sequence[str], rows: Iterable[Sequence[object]], labels: int = 1) -> str:

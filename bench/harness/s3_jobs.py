@@ -48,7 +48,7 @@ def _price(store: Store, units: int, work: Callable[[], object]) -> Price:
 def _load(
     store: Store,
     method: str,
-    keys: Sequence[str],
+    links: Sequence[str],
     size: int,
     clients: int,
     seconds: int,
@@ -60,7 +60,7 @@ def _load(
     earlier ones. That makes wrk copy each response, so it suits only small ones.
     """
     file = store.folder / "links"
-    file.write_text("".join(f"{store.link(method, key)}\n" for key in keys))
+    file.write_text("".join(f"{link}\n" for link in links))
     limit_s = seconds + 30 if drain else seconds
     wrk = ["wrk", "-t1", f"-c{clients}", f"-d{limit_s}s", "--timeout=30s", "-s", str(SCRIPT)]
     arguments = [store.url, "--", method, str(file), str(size), str(random.getrandbits(30))]
@@ -84,11 +84,13 @@ def put_and_get(what: str, size: int, clients: int, each_s_max: int) -> Job:
 
     def job(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price]]:
         keys = [f"{prefix}{number}" for number in range(each_s_max * seconds)]
-        stored, price = _load(store, "PUT", keys, size, clients, seconds, drain)
+        links = [store.link("PUT", key) for key in keys]
+        stored, price = _load(store, "PUT", links, size, clients, seconds, drain)
         yield f"PUT {what}", price
         # Without draining, the last PUTs were still on their way, and not in order.
         certain = keys[1 : max(3, stored if drain else stored - 2 * clients)]
-        yield f"GET {what}", _load(store, "GET", certain, 0, clients, seconds, drain)[1]
+        links = [store.link("GET", key) for key in certain]
+        yield f"GET {what}", _load(store, "GET", links, 0, clients, seconds, drain)[1]
 
     return job
 
@@ -125,7 +127,8 @@ def _parts(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price
 
     key, body = f"{prefix}file", memoryview(_large_body())
     yield "PUT 256 MiB in parts", _price(store, 1, upload)
-    yield "16 KiB out of 256 MiB, 8 clients", _load(store, "GET", [key], LARGE, 8, seconds)[1]
+    links = [store.link("GET", key)]
+    yield "16 KiB out of 256 MiB, 8 clients", _load(store, "GET", links, LARGE, 8, seconds)[1]
 
 
 def _listings(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price]]:
@@ -150,6 +153,32 @@ def _listings(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Pr
     yield "list 100 folders of 100 files", _price(store, 10, list_folders)
 
 
+def list_folder(folders: int, files: int, clients: int) -> Job:
+    """Return a job that lists one of `folders` at a time, each of which has so many `files`.
+
+    Its first run on a store creates them.
+    """
+    prefixes = [f"folders-of-{files}/{number}/" for number in range(folders)]
+    keys = [f"{prefix}{number}" for prefix in prefixes for number in range(files)]
+
+    def count_files(store: Store) -> int:
+        page, _ = store.ask("GET", f"?list-type=2&prefix={quote(prefixes[-1], safe='')}")
+        return page.count(b"<Key>")
+
+    def job(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price]]:
+        if not count_files(store):
+            with ThreadPoolExecutor(16) as pool:
+                list(pool.map(lambda key: store.ask("PUT", key, key.encode()), keys))
+            time.sleep(SETTLE_S)
+        if count_files(store) != files:
+            raise SystemExit(f"{store.url} does not list all {files} files of a folder.")
+        links = [store.link_listing(folder) for folder in prefixes]
+        _, price = _load(store, "GET", links, 0, clients, seconds, drain=True)
+        yield f"list {files:,} files, {clients} clients", price
+
+    return job
+
+
 def _element(xml: bytes, name: str) -> str:
     """Return the text of an element, encoded for a query, or "" if there is none."""
     found = re.search(f"<{name}>(.*?)<", xml.decode())
@@ -163,4 +192,6 @@ JOBS: dict[str, Job] = {
     "large": _large,
     "parts": _parts,
     "listings": _listings,
+    "list-page": list_folder(1, 1000, 4),
+    "list-small": list_folder(40, 5, 16),
 }

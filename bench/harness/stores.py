@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import json
 import os
+import re
 import subprocess
 import sys
 import time
@@ -22,11 +23,13 @@ from bench.harness.nodes import (
     START_S,
     TRUSTING,
     Process,
+    describe_machine,
     free_port,
     require_programs,
     wait_for_ring,
     write_certificate,
 )
+from dynamo import __version__
 from dynamo.features.access.rules.signature_v4 import presign_query
 from tests.support.signing import Signer
 
@@ -99,6 +102,13 @@ class Store:
         path = f"/bench/{key}"
         about = method.encode(), path.encode(), self.host.encode()
         return f"{path}?{presign_query(*about, *self.key, time.time(), 3600).decode()}"
+
+    def link_listing(self, prefix: str) -> str:
+        """Return the path of a signed link that lists a folder."""
+        request = b"GET", b"/bench", self.host.encode()
+        parameters = (b"delimiter", b"/"), (b"list-type", b"2"), (b"prefix", prefix.encode())
+        query = presign_query(*request, *self.key, time.time(), 3600, parameters)
+        return f"/bench?{query.decode()}"
 
     def encode_head(self, method: str, key: str, size: int) -> bytes:
         """Return the head of a presigned request whose body has `size` bytes."""
@@ -212,6 +222,32 @@ def _start_garage(store: Store) -> None:
 
 OTHERS = {"weed": _start_weed, "minio": _start_minio, "garage": _start_garage}
 """The programs of the other stores."""
+
+
+LABELS = {
+    "ours": "dynamo",
+    "ours-tls": "dynamo, TLS",
+    "minio": "MinIO",
+    "minio-tls": "MinIO, TLS",
+    "garage": "Garage",
+    "weed": "SeaweedFS",
+}
+"""The stores' names in tables, by their names in options."""
+
+
+def _ask_version(program: str) -> str:
+    command = [program, "version" if program == "weed" else "--version"]
+    output = subprocess.run(command, check=True, capture_output=True, text=True).stdout
+    version = re.search(r"RELEASE\.\S+|git:\S+|\d+\.\d\S*", output)
+    return version[0] if version else output.partition("\n")[0]
+
+
+def describe_setup(names: Sequence[str]) -> str:
+    """Return two lines that name the machine and the versions of these stores."""
+    programs = {name.removesuffix("-tls") for name in names}
+    versions = [f"dynamo {__version__}"]
+    versions += [f"{LABELS[name]} {_ask_version(name)}" for name in sorted(programs & set(OTHERS))]
+    return f"{describe_machine()};\n{', '.join(versions)}."
 
 
 def enter_namespace(names: Sequence[str]) -> None:
