@@ -28,9 +28,6 @@ class PurgedBuckets:
 
     _uncleaned_names: Counter[str] = attrs.field(factory=Counter)
 
-    def __contains__(self, bucket_id: bytes) -> bool:
-        return self.includes(bucket_id)
-
     def includes(self, bucket_id: bytes, view: View | None = None) -> bool:
         """Return True for a purged bucket. A job passes its transaction as `view`."""
         if (names := self.unindexed) is not None:
@@ -38,6 +35,8 @@ class PurgedBuckets:
         if bucket_id in self._stored_ids:
             return False
         return index.is_purged(view or self._engine.view(), bucket_id)
+
+    __contains__ = includes
 
     def get(self, bucket_id: bytes, view: View | None = None) -> str | None:
         """Return the name of a purged bucket, and None for any other id."""
