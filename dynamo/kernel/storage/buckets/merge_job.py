@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container, Mapping, Sequence
+from typing import NamedTuple
 
 import attrs
 
@@ -47,6 +48,13 @@ class MergeOutcome:
     """Set if a corrupt row has made the outcome or the index unreliable."""
 
 
+class _StateChange(NamedTuple):
+    old: Bucket | None
+    """None if the state was unknown, or lost to corruption."""
+
+    new: Bucket
+
+
 @attrs.frozen
 class BucketMergeJob:
     """Merges `incoming`. The other arguments are those of the `BucketTable`."""
@@ -64,6 +72,7 @@ class BucketMergeJob:
         ]
         if not (is_indexed and index.has_header(txn)):
             index.invalidate(txn)
+            outcome.digest_change = _sum_digest_changes(changes)
             return outcome
         outcome.purged_names = {
             bucket_id: outcome.purged_names[bucket_id]
@@ -73,6 +82,7 @@ class BucketMergeJob:
             outcome.digest_change = _update_index(txn, changes)
         except Corrupt as error:
             index.invalidate(txn)
+            outcome.digest_change = _sum_digest_changes(changes)
             outcome.corruption = error
         for state in (*outcome.states, *outcome.permissions):
             if (bucket_id := bucket_id_of_permission(state.name)) and index.is_purged(
@@ -83,7 +93,7 @@ class BucketMergeJob:
 
     def _merge(
         self, txn: Transaction, incoming: Bucket, outcome: MergeOutcome
-    ) -> tuple[Bucket, Bucket] | None:
+    ) -> _StateChange | None:
         """Merge one state. Return the old and the new one if its row was written."""
         row = incoming.name.encode()
         data = txn.get("buckets", row)
@@ -99,12 +109,9 @@ class BucketMergeJob:
         if new == old and (data is None or stored_state is not None):
             return None
         txn.put("buckets", row, STATE.encode(row, new))
-        outcome.digest_change += digest_state(new) - (
-            digest_state(known_state) if known_state else 0
-        )
         self._begin_rereplication(txn, old, new, outcome.previous_copies)
         self._record_purges(txn, old, new, outcome)
-        return old, new
+        return _StateChange(known_state, new)
 
     def _begin_rereplication(
         self, txn: Transaction, old: Bucket, new: Bucket, previous_copies: dict[bytes, int]
@@ -139,13 +146,18 @@ class BucketMergeJob:
                 outcome.permissions += index.scan_permissions(txn, bucket_id)
 
 
-def _update_index(txn: Transaction, changes: Sequence[tuple[Bucket, Bucket]]) -> int:
+def _sum_digest_changes(changes: Sequence[_StateChange]) -> int:
+    """Return the change of the digest, for a store without a usable index."""
+    return sum(digest_state(new) - (digest_state(old) if old else 0) for old, new in changes)
+
+
+def _update_index(txn: Transaction, changes: Sequence[_StateChange]) -> int:
     """Return the change of the digest. Only the index knows that of a corrupt row."""
     if not changes:
         return 0
     old_digest = index.BY_NAME.read_sum(txn).digest
     writer = index.IndexWriter(txn)
     for old, new in changes:
-        writer.update(old, new)
+        writer.update(old or Bucket(new.name), new)
     writer.flush()
     return index.BY_NAME.read_sum(txn).digest - old_digest
