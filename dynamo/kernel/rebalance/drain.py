@@ -79,7 +79,7 @@ class Drain:
         self._total = records.totals()[0] + tombstone_index.count_tombstones(records.engine.view())
         deleted_buckets = records.buckets.purged
         hinted_ids = filter(
-            deleted_buckets.includes, row_keys.list_bases(records.engine.view(), HELD)
+            deleted_buckets.includes, row_keys.scan_bases(records.engine.view(), HELD)
         )
         self._plan_scan({*deleted_buckets.uncleaned, *hinted_ids})
 

@@ -71,14 +71,6 @@ def walk_keys(
             yield key, value
 
 
-def list_bases(view: View, table: str) -> Iterator[bytes]:
-    """Yield the bucket ids that have rows in a table, and the bases of nested ranges."""
-    start: bytes | None = b""
-    while start is not None and (row := next(view.keys(table, start), None)):
-        yield row[:BASE_BYTES]
-        start = after_prefix(row[:BASE_BYTES])
-
-
 class NestedRanges:
     """Maps the nested ranges of long keys back to their buckets during a full table scan."""
 
@@ -115,7 +107,7 @@ def _nested_base(base: bytes, segment: bytes) -> bytes:
 
 
 def scan_bases(view: View, table: str) -> Iterator[bytes]:
-    """Yield the distinct 8-byte row key prefixes of a table, in order."""
+    """Yield the bucket ids that have rows in a table, and the bases of nested ranges, in order."""
     start: bytes | None = b""
     while start is not None and (stored_key := next(view.keys(table, start), None)) is not None:
         yield stored_key[:BASE_BYTES]
