@@ -17,7 +17,7 @@ from dynamo.config import Config, ConfigError
 from dynamo.errors import StorageFault
 from dynamo.features.audit.messages import AuditReply, AuditSearch
 from dynamo.features.audit.requests import entries_of, is_notable
-from dynamo.features.audit.rules import AuditEntry
+from dynamo.features.audit.rules import AuditEntry, Kind
 from dynamo.features.audit.segments import AuditSegments
 from dynamo.http.request import Request
 from dynamo.kernel.assembly.environment import Environment
@@ -83,20 +83,20 @@ class AuditLog:
 
     def record_expiry(self, file: str, version_id: str) -> None:
         """Record that a lifecycle rule has deleted `BUCKET/KEY`, or one of its versions."""
-        entry = AuditEntry(
-            key=LIFECYCLE_RULE,
-            address="",
-            action="Expiration",
-            target=file,
-            outcome="done",
-            status=0,
-            kind="expiry",
-            file=file,
-            version=version_id,
+        self.record_automatic(
+            LIFECYCLE_RULE, "Expiration", file, kind="expiry", file=file, version_id=version_id
         )
-        self._add(entry)
 
-    def record_automatic(self, author: str, action: str, target: str) -> None:
+    def record_automatic(
+        self,
+        author: str,
+        action: str,
+        target: str,
+        *,
+        kind: Kind = "change",
+        file: str = "",
+        version_id: str = "",
+    ) -> None:
         """Record a change that the cluster has made without a request."""
         entry = AuditEntry(
             key=author,
@@ -105,7 +105,9 @@ class AuditLog:
             target=target,
             outcome="done",
             status=0,
-            kind="change",
+            kind=kind,
+            file=file,
+            version=version_id,
         )
         self._add(entry)
 
