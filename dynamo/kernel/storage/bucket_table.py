@@ -9,32 +9,28 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator
-from contextlib import suppress
 
 import attrs
 import msgspec
 from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
 
-from dynamo.errors import Corrupt, DynamoError, NoSuchBucket, StorageFault
+from dynamo.errors import Corrupt, NoSuchBucket
 from dynamo.kernel.merkle import MASK
-from dynamo.kernel.model.bucket import GENERATIONS_MAX, Bucket, RetainedBucket, describe_name
+from dynamo.kernel.model.bucket import GENERATIONS_MAX, Bucket, RetainedBucket
 from dynamo.kernel.model.bucket_limits import bucket_id_of, size_of
 from dynamo.kernel.model.formats.entries import bucket_id_of_permission
 from dynamo.kernel.storage.buckets import digests, index
+from dynamo.kernel.storage.buckets.loader import TableLoader
 from dynamo.kernel.storage.buckets.merge_job import (
     REREPLICATION_PREFIX,
     BucketMergeJob,
     MergeOutcome,
 )
 from dynamo.kernel.storage.buckets.purged import PurgedBuckets
-from dynamo.kernel.storage.buckets.summary import TableSummary, summarize_table
 from dynamo.kernel.storage.disk.engine import Engine, Transaction, View, after_prefix
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.facts import read_fact, write_fact
-from dynamo.kernel.storage.row_codec import STATE
-from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
 
 COPIES_KEY = b"copies"
@@ -46,8 +42,6 @@ SMALL_STATE_BYTES = 4096
 All members must store a change, so one full disk would otherwise block bucket operations. The
 reserve fits ten thousand such states and still allows deletes.
 """
-
-log = make_logger()
 
 
 @attrs.define
@@ -111,11 +105,19 @@ class BucketTable:
     _superseded: dict[str, Bucket] = attrs.field(factory=dict)
     """Tombstones that a commit is replacing. Its row is readable before it takes effect."""
 
-    _rescan_reason: Corrupt | None = None
-    _is_rescanning: bool = False
-    _digest_sum: int = 0
+    _loader: TableLoader = attrs.Factory(
+        lambda self: TableLoader(
+            self.engine,
+            self.committer,
+            self.states,
+            self.purged,
+            self.damaged_names,
+            self.damage_watchers,
+        ),
+        takes_self=True,
+    )
     _sequential_digest: tuple[int | None, str] = (None, "")
-    """The digest for older releases, and the `_digest_sum` for which it is valid."""
+    """The digest for older releases, and the sum of digests for which it is valid."""
 
     @property
     def is_indexed(self) -> bool:
@@ -125,18 +127,11 @@ class BucketTable:
     @property
     def is_empty(self) -> bool:
         """True if the table has not even a tombstone."""
-        return not self._digest_sum
+        return not self._loader.digest_sum
 
     def load(self, incarnation: int = 0) -> None:
         """Load the resident states, given the stored SWIM incarnation. Corrupt ones are skipped."""
-        try:
-            if not (index.is_valid(self.engine, incarnation) and self._load_indexed()):
-                index.rebuild(self.engine, incarnation)
-                self._load_indexed()
-        except StorageFault as error:
-            with suppress(StorageFault):
-                index.clear(self.engine)
-            self._load_unindexed(error)
+        self._loader.load(incarnation, self)
         rows = self.engine.view().scan(
             "meta", REREPLICATION_PREFIX, after_prefix(REREPLICATION_PREFIX)
         )
@@ -144,116 +139,22 @@ class BucketTable:
             row[len(REREPLICATION_PREFIX) :]: int.from_bytes(copies) for row, copies in rows
         }
 
-    def _load_indexed(self) -> bool:
-        """Load what the index lists. Return False if a row is corrupt or missing."""
-        view = self.engine.view()
-        try:
-            names = index.list_resident(view)
-            uncleaned = index.read_uncleaned(view)
-            self._digest_sum = index.BY_NAME.read_sum(view).digest
-        except Corrupt:
-            return False
-        self.purged.unindexed = None
-        for bucket_id, name in uncleaned.items():
-            self.purged.add(bucket_id, name, may_have_records=True)
-        for name in names:
-            if state := STATE.decode_intact(name.encode(), view.get("buckets", name.encode())):
-                self._cache_state(state)
-            else:
-                self._report_damage(name)
-        return not self.damaged_names
-
-    def _load_unindexed(self, reason: Exception) -> None:
-        resident_states = []
-
-        def read_states() -> Iterator[Bucket]:
-            for row, data in self.engine.view().scan("buckets", b""):
-                if state := self._decode_state(row, data):
-                    if index.needs_memory(state):
-                        resident_states.append(state)
-                    yield state
-                else:
-                    self._report_damage(row.decode(errors="replace"))
-
-        self._switch_to_unindexed(summarize_table(read_states(), self.engine.view()), reason)
-        for state in resident_states:
-            self._cache_state(state)
-
     def drop_index(self, reason: Corrupt) -> None:
         """Derive the digest and the purged ids from the intact rows, and stop using the index."""
-        self._rescan_reason = reason
-        self._rescan_if_due()
-
-    def _rescan_if_due(self) -> None:
-        reason = self._rescan_reason
-        if reason is None or self._is_rescanning:
-            return
-
-        @frees_space
-        def job(txn: Transaction) -> TableSummary:
-            index.invalidate(txn)
-            rows = txn.scan("buckets", b"")
-            return summarize_table(filter(None, (self._decode_state(*row) for row in rows)), txn)
-
-        def on_rescanned(_: object) -> None:
-            self._is_rescanning = False
-            for watcher in self.damage_watchers:
-                watcher()
-            self._rescan_if_due()
-
-        def on_failure(failure: Failure) -> None:
-            self._is_rescanning = False
-            self._rescan_reason = reason
-            failure.trap(DynamoError)
-
-        self._is_rescanning = True
-        self._rescan_reason = None
-        rescan = self.committer.submit(
-            job, lambda summary: self._switch_to_unindexed(summary, reason)
-        )
-        rescan.addCallbacks(on_rescanned, on_failure)
-
-    def _switch_to_unindexed(self, summary: TableSummary, reason: Exception) -> None:
-        log.warn(
-            "The index of buckets and keys is not used until the next start, which rebuilds it. "
-            "Until then, deleted ones cost memory and time: {why}",
-            why=reason,
-        )
-        self._digest_sum = summary.digest
-        self.purged.unindexed = summary.purged_names
-        for bucket_id in summary.uncleaned_ids:
-            self.purged.add(bucket_id, summary.purged_names[bucket_id], may_have_records=True)
+        self._loader.rescan_reason = reason
+        self._loader.rescan_if_due()
 
     def read(self, view: View, name: str) -> Bucket | None:
         """Return a state in a snapshot, or None if it is missing or lost to corruption."""
         row = name.encode()
         data = view.get("buckets", row)
-        return None if data is None else self._verify_state(row, data)
+        return None if data is None else self._loader.verify_state(row, data)
 
     def scan(self, view: View, after: str = "") -> Iterator[Bucket]:
         """Yield the states after a name in order, tombstones included."""
         for row, data in view.scan("buckets", after.encode() + b"\0"):
-            if state := self._verify_state(row, data):
+            if state := self._loader.verify_state(row, data):
                 yield state
-
-    def _decode_state(self, row: bytes, data: bytes) -> Bucket | None:
-        return STATE.decode_intact(row, data) or self.states.get(row.decode(errors="replace"))
-
-    def _verify_state(self, row: bytes, data: bytes) -> Bucket | None:
-        """Decode a row. A lost state leaves the digest, so that handshakes restore it."""
-        state = self._decode_state(row, data)
-        if state is None:
-            if (name := row.decode(errors="replace")) not in self.damaged_names:
-                self._report_damage(name)
-                self._rescan_reason = Corrupt("A state that it lists is lost.")
-            self._rescan_if_due()
-        return state
-
-    def _report_damage(self, name: str) -> None:
-        if name not in self.damaged_names:
-            self.damaged_names.add(name)
-            message = "The state of {thing} is corrupt. It will be restored from peers."
-            log.error(message, thing=describe_name(name))
 
     def use_default_copies(self, copies: int) -> None:
         """Set the default replication factor. Call this once, after `load`.
@@ -287,8 +188,8 @@ class BucketTable:
         for name in sorted(self.damaged_names):
             if state := self.read(self.engine.view(), name):
                 await self.merge([state])
-                self._rescan_reason = Corrupt("The disk has misread a state.")
-        self._rescan_if_due()
+                self._loader.rescan_reason = Corrupt("The disk has misread a state.")
+        self._loader.rescan_if_due()
 
     def watch_entries(self, watcher: Callable[[Bucket], object]) -> None:
         """Call `watcher` for each resident entry, such as an access key, now and on updates."""
@@ -304,10 +205,10 @@ class BucketTable:
     def digest(self, *, for_older_release: bool = False) -> str:
         """Return a hash of all states. That for a release before 0.7.0 costs a full scan."""
         if not for_older_release:
-            return digests.format_sum(self._digest_sum)
-        if self._sequential_digest[0] != self._digest_sum:
+            return digests.format_sum(self._loader.digest_sum)
+        if self._sequential_digest[0] != self._loader.digest_sum:
             digest = digests.digest_sequentially(self.engine.view(), self.states)
-            self._sequential_digest = (self._digest_sum, digest)
+            self._sequential_digest = (self._loader.digest_sum, digest)
         return self._sequential_digest[1]
 
     def has_digest(self, digest: str) -> bool:
@@ -415,7 +316,7 @@ class BucketTable:
 
     def _apply_merge(self, outcome: MergeOutcome) -> list[Bucket]:
         """Let a committed merge take effect."""
-        self._digest_sum = (self._digest_sum + outcome.digest_change) & MASK
+        self._loader.digest_sum = (self._loader.digest_sum + outcome.digest_change) & MASK
         for bucket_id, name in outcome.purged_names.items():
             self.purged.add(bucket_id, name, may_have_records=bucket_id in outcome.uncleaned_ids)
             self.by_id.pop(bucket_id, None)
@@ -424,21 +325,21 @@ class BucketTable:
         for state in merged_states.values():
             self._superseded.pop(state.name, None)
             self.damaged_names.discard(state.name)
-            self._cache_state(state, outcome.orphaned_names)
+            self.cache_state(state, outcome.orphaned_names)
             for watcher in self.watchers:
                 watcher(state)
         for permission in outcome.permissions:
             if permission.name not in merged_states:
-                self._cache_state(permission, outcome.orphaned_names)
+                self.cache_state(permission, outcome.orphaned_names)
         for bucket_id, previous_copies in outcome.previous_copies.items():
             self.previous_copies[bucket_id] = previous_copies
             for copies_watcher in self.copies_watchers:
                 copies_watcher(bucket_id)
         if outcome.corruption is not None:
-            self._rescan_reason = outcome.corruption
+            self._loader.rescan_reason = outcome.corruption
             for damage_watcher in self.damage_watchers:
                 damage_watcher()
-        self._rescan_if_due()
+        self._loader.rescan_if_due()
         return outcome.states
 
     def end_rereplication(self, bucket_id: bytes) -> Deferred[None]:
@@ -451,8 +352,8 @@ class BucketTable:
         committed_state = self.get_committed(bucket.name)
         return bool(committed_state.retained) and size_of(bucket) <= size_of(committed_state)
 
-    def _cache_state(self, bucket: Bucket, orphaned_names: Container[str] = ()) -> None:
-        """Update the memory for a committed state.
+    def cache_state(self, bucket: Bucket, orphaned_names: Container[str] = ()) -> None:
+        """Update the memory for a committed state. Only the table and its loader call this.
 
         Watchers see a permission of a purged bucket as deleted. With an index, they are in
         `orphaned_names`.
