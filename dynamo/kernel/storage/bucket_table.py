@@ -31,6 +31,7 @@ from dynamo.kernel.storage.disk.engine import Engine, Transaction, View, after_p
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
 
 COPIES_KEY = b"copies"
@@ -42,6 +43,8 @@ SMALL_STATE_BYTES = 4096
 All members must store a change, so one full disk would otherwise block bucket operations. The
 reserve fits ten thousand such states and still allows deletes.
 """
+
+log = make_logger()
 
 
 @attrs.define
@@ -113,6 +116,7 @@ class BucketTable:
             self.purged,
             self.damaged_names,
             self.damage_watchers,
+            log,
         ),
         takes_self=True,
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Protocol
+from typing import Any, Protocol
 
 import attrs
 from twisted.python.failure import Failure
@@ -18,9 +18,6 @@ from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.row_codec import STATE
-from dynamo.log import make_logger
-
-log = make_logger()
 
 
 class StateCache(Protocol):
@@ -40,6 +37,8 @@ class TableLoader:
     _purged: PurgedBuckets
     _damaged_names: set[str]
     _damage_watchers: Sequence[Callable[[], object]]
+    _log: Any
+    """The table's logger, whose name operators may filter by."""
 
     digest_sum: int = 0
     """The sum of the digests of all intact states. The table adds the changes of its merges."""
@@ -125,7 +124,7 @@ class TableLoader:
         rescan.addCallbacks(on_rescanned, on_failure)
 
     def _switch_to_unindexed(self, summary: TableSummary, reason: Exception) -> None:
-        log.warn(
+        self._log.warn(
             "The index of buckets and keys is not used until the next start, which rebuilds it. "
             "Until then, deleted ones cost memory and time: {why}",
             why=reason,
@@ -152,4 +151,4 @@ class TableLoader:
         if name not in self._damaged_names:
             self._damaged_names.add(name)
             message = "The state of {thing} is corrupt. It will be restored from peers."
-            log.error(message, thing=describe_name(name))
+            self._log.error(message, thing=describe_name(name))
