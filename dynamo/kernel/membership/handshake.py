@@ -167,6 +167,7 @@ class Handshakes:
             buckets_differ = not self._buckets.has_digest(hello.buckets)
             if buckets_differ:
                 await sync.pull()
+            # Readiness must not wait for the push.
             self._peers.ahead.discard(name)
             if peer.invalidations == invalidations:
                 if peer.appearances == appearances and self._peers.by_name.get(name) is peer:
@@ -186,19 +187,9 @@ class Handshakes:
             peer.failure = str(error)
             retry_s = RETRY_S if peer.is_running else None
         finally:
-            peer.handshake = None
-            self._peers.ahead.discard(name)
-            # If this node was suspected meanwhile, the member may have stored more hints.
-            peer.handshake_attempted = peer.invalidations == invalidations
-            # If the member came back during the handshake, that is repeated too.
-            is_current = peer.handshake_attempted and peer.appearances == appearances
-            # A member that changed its address needs a separate handshake.
-            if self._peers.by_name.get(name) is peer and (
-                is_current or not peer.health.receives_requests
-            ):
-                self._peers.awaiting_handshake.discard(name)
-            retry_s = retry_s if is_current or not peer.is_running else 0.0
-            self._peers.update_hint_holder(peer)
+            is_current = self._end_attempt(peer, name, appearances, invalidations)
+            if not is_current and peer.is_running:
+                retry_s = 0.0
         self._host.update_readiness(peer)
         if peer.health is not old_health and (
             peer.is_unusable or (peer.health.has_handshake and not old_health.has_handshake)
@@ -206,6 +197,24 @@ class Handshakes:
             self._host.notify_watchers(name)
         if retry_s is not None:
             self._schedule(peer, retry_s)
+
+    def _end_attempt(
+        self, peer: PeerState, name: str, appearances: int, invalidations: int
+    ) -> bool:
+        """End a handshake, given the counters at its start. Return False if it is outdated."""
+        peer.handshake = None
+        self._peers.ahead.discard(name)  # The pull may have failed.
+        # If this node was suspected meanwhile, the member may have stored more hints.
+        peer.handshake_attempted = peer.invalidations == invalidations
+        # If the member came back during the handshake, that is repeated too.
+        is_current = peer.handshake_attempted and peer.appearances == appearances
+        # A member that changed its address needs a separate handshake.
+        if self._peers.by_name.get(name) is peer and (
+            is_current or not peer.health.receives_requests
+        ):
+            self._peers.awaiting_handshake.discard(name)
+        self._peers.update_hint_holder(peer)
+        return is_current
 
     def _note_update(self, name: str) -> None:
         # A member that was merged before has only changes that are still being delivered.
