@@ -81,14 +81,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
         print_text(diagnosis.tolerance)
     now = parsedate_to_datetime(response.headers["Date"]).timestamp()
     downtimes = {name: now - since for name, since in down_since(problems).items()}
-    degraded_states = {
-        p["about"]: SLOW_STATES[p["code"]] for p in problems if p["code"] in SLOW_STATES
-    }
-    single_disk_nodes = {member["name"] for member in members if not member.get("disks")}
-    disk_problems = (
-        p for p in problems if p["code"] in DISK_STATES and p["about"] in single_disk_nodes
-    )
-    degraded_states |= {p["about"]: DISK_STATES[p["code"]] for p in disk_problems}
+    degraded_states = _find_degraded_states(members, problems)
     _print_nodes(members, downtimes, degraded_states, everybody or processes, processes)
     _print_disks(members, everybody)
     if cluster.get("change"):
@@ -117,6 +110,16 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
         amount = f"{extra_count} more" if worst_problem else format_count(extra_count, "notice")
         click.echo(f"`dynamo doctor` shows {amount}.")
     click.get_current_context().exit(exit_status(problems))
+
+
+def _find_degraded_states(members: list[Any], problems: list[Any]) -> dict[str, str]:
+    """Return the state to show for each node that is slow or has a disk problem."""
+    slow_states = {p["about"]: SLOW_STATES[p["code"]] for p in problems if p["code"] in SLOW_STATES}
+    single_disk_nodes = {member["name"] for member in members if not member.get("disks")}
+    disk_problems = (
+        p for p in problems if p["code"] in DISK_STATES and p["about"] in single_disk_nodes
+    )
+    return slow_states | {p["about"]: DISK_STATES[p["code"]] for p in disk_problems}
 
 
 def _print_headline(

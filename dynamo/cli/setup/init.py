@@ -124,9 +124,8 @@ def command(
     )
     if not no_start:
         click.echo("Starting the node. Press Ctrl-C to stop it.", err=True)
-        os.environ.pop(
-            SECRET_VARIABLE, None
-        )  # The node reads it from the file, as it will next time.
+        # The node reads the secret from the file, as it will next time.
+        os.environ.pop(SECRET_VARIABLE, None)
         run_node(conf)
 
 

@@ -49,25 +49,17 @@ async def import_key(
         result.kept = []
         new_key = replace(old_key, expires_ms=expires_ms, is_disabled=False)
         secret = keys.unseal(key.id, old_key.secret)
-        imported_secret = (
-            keys.unseal(key.id, old_key.imported_secret) if old_key.imported_secret else None
-        )
+        imported_secret = None
+        if old_key.imported_secret:
+            imported_secret = keys.unseal(key.id, old_key.imported_secret)
         if secret == key.secret:
-            new_key = (
-                new_key
-                if imported_secret == secret
-                else replace(new_key, imported_secret=sealed_secret)
-            )
+            if imported_secret != secret:
+                new_key = replace(new_key, imported_secret=sealed_secret)
         elif imported_secret is None:
             raise KeyExists(key.id)
         elif imported_secret == secret:
-            new_key = replace(
-                new_key,
-                secret=sealed_secret,
-                imported_secret=sealed_secret,
-                old_secret=b"",
-                rotated_by=author,
-            )
+            new_key = replace(new_key, secret=sealed_secret, imported_secret=sealed_secret)
+            new_key = replace(new_key, old_secret=b"", rotated_by=author)
         else:
             result.kept.append("secret")
         is_local = (

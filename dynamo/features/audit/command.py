@@ -108,13 +108,17 @@ def command(
         for warning in _list_warnings(entries, page, now):
             click.echo(warning, err=True)
     if silent_nodes:
-        reasons = "; ".join(
-            f"{render_names([node for node in silent_nodes if silent_nodes[node] == reason])}: "
-            f"{reason}"
-            for reason in dict.fromkeys(silent_nodes.values())
-        )
-        message = f"The entries of {render_names(list(silent_nodes))} are missing"
-        raise Failure(f"{message} ({printable(reasons)}).", EXIT_TEMPFAIL)
+        raise Failure(_describe_silent_nodes(silent_nodes), EXIT_TEMPFAIL)
+
+
+def _describe_silent_nodes(silent_nodes: dict[str, str]) -> str:
+    """Name the nodes whose entries are missing, given the reason for each."""
+    reasons = "; ".join(
+        f"{render_names([node for node in silent_nodes if silent_nodes[node] == reason])}: {reason}"
+        for reason in dict.fromkeys(silent_nodes.values())
+    )
+    message = f"The entries of {render_names(list(silent_nodes))} are missing"
+    return f"{message} ({printable(reasons)})."
 
 
 def _read_time(option: str, text: str, now: float) -> str:

@@ -417,26 +417,9 @@ class _PendingChange:
         """Estimate the change's effect. Raise `OperationRefused` if the data would not fit, unless
         forced."""
         ring = self._ring
-        members = self._layout.next_members
         old_disk = self._old_disk
         added_disk = self._new_disk
-        if not (host_members := on_host(members, self._node)):
-            raise OperationRefused(
-                "change_under_way", f"{self._node} is not in the ring, or is leaving it."
-            )
-        primary = RingMember(
-            self._node,
-            host_members[0].zone,
-            host_members[0].weight,
-            balances_fragments=self._layout.balances_fragments,
-        )
-        new_members = members_with_disks(
-            primary, self._disk_list.disks, host_members, lambda disk: True
-        )
-        old_ring, new_ring = (
-            ring if member_set == ring.members else Ring(member_set, ring.partitions, ring.copies)
-            for member_set in (members, with_host_members(members, *new_members))
-        )
+        old_ring, new_ring = self._build_rings()
         complete_members = self._find_complete_members()
         forecast = self._forecast
         replicated_bytes = plan.estimate_files(ring, complete_members)
@@ -480,6 +463,29 @@ class _PendingChange:
             restarts=self._stored_list is None,
             cancels_removal=added_disk is not None and added_disk.index in leaving_indexes,
         )
+
+    def _build_rings(self) -> tuple[Ring, Ring]:
+        """Return the rings before and after the change. Raises `OperationRefused`."""
+        ring = self._ring
+        members = self._layout.next_members
+        if not (host_members := on_host(members, self._node)):
+            raise OperationRefused(
+                "change_under_way", f"{self._node} is not in the ring, or is leaving it."
+            )
+        primary = RingMember(
+            self._node,
+            host_members[0].zone,
+            host_members[0].weight,
+            balances_fragments=self._layout.balances_fragments,
+        )
+        new_members = members_with_disks(
+            primary, self._disk_list.disks, host_members, lambda disk: True
+        )
+        old_ring, new_ring = (
+            ring if member_set == ring.members else Ring(member_set, ring.partitions, ring.copies)
+            for member_set in (members, with_host_members(members, *new_members))
+        )
+        return old_ring, new_ring
 
     @property
     def abandons_disk(self) -> bool:

@@ -3,7 +3,7 @@ files."""
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Collection, Hashable, Sequence, Set
 from typing import Literal, NamedTuple
 
 import attrs
@@ -80,12 +80,7 @@ class HolderClient:
         down_holders = [self.plans.down_members(names) for names in holders]
         responses: list[dict[HolderResponse, list[str]]] = [{} for _ in files]
         attempt_ids = [(plan.bucket_id, plan.terms, file.key, file.content) for file in files]
-        first_phase = [
-            (
-                names & self.full_holders.union(self._rejections.pop(attempt_ids[index], ()))
-            ).difference(down_holders[index])
-            for index, names in enumerate(holders)
-        ]
+        phases = self._plan_phases(holders, down_holders, attempt_ids)
         started_holders = {
             attempt_id: self._attempts.pop(attempt_id, set())
             for attempt_id in dict.fromkeys(attempt_ids)
@@ -112,13 +107,7 @@ class HolderClient:
                     self._rejections.setdefault(attempt_ids[index], set()).add(name)
 
         self.share = 1.0
-        for phase in (
-            first_phase,
-            [
-                names - {*first_phase[index], *down_holders[index]}
-                for index, names in enumerate(holders)
-            ],
-        ):
+        for phase in phases:
             batches: dict[tuple[str, bool], list[int]] = {}
             for index, names in enumerate(phase):
                 for name in () if frees and is_blocked(index) else names:
@@ -134,6 +123,24 @@ class HolderClient:
             if verdict.outcome == "later":
                 self._attempts[attempt_id] = started_holders[attempt_id]
         return verdicts
+
+    def _plan_phases(
+        self,
+        holders: Sequence[Set[str]],
+        down_holders: Sequence[Collection[str]],
+        attempt_ids: Sequence[Hashable],
+    ) -> tuple[list[Set[str]], list[Set[str]]]:
+        """Return the holders of each file to query first, as they may refuse, and the others."""
+        first_phase: list[Set[str]] = [
+            (names & self.full_holders.union(self._rejections.pop(attempt_ids[index], ())))
+            - set(down_holders[index])
+            for index, names in enumerate(holders)
+        ]
+        second_phase = [
+            names - {*first_phase[index], *down_holders[index]}
+            for index, names in enumerate(holders)
+        ]
+        return first_phase, second_phase
 
     async def _query_holder(self, name: str, op: KeepFragments) -> tuple[list[HolderResponse], str]:
         """Return a holder's responses and failure reason. Send chunk lists only on demand."""

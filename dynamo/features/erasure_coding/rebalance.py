@@ -219,10 +219,8 @@ class FragmentRebalance(ScanningTask):
         verdict_maps = [
             dict.fromkeys(unread_rows, Verdict("later")),
             await self._hand_over(plan, surplus),
+            dict.fromkeys(corrupt_rows if reason else (), Verdict("failed", reason)),
         ]
-        verdict_maps.append(
-            dict.fromkeys(corrupt_rows if reason else (), Verdict("failed", reason))
-        )
         missing_stripes = {
             local.row: local.missing_stripes for local in local_fragments if local.missing_stripes
         }

@@ -51,9 +51,8 @@ class ErasureCoding:
         assert isinstance(downloads, CodedDownloads)
         readers = downloads.readers
         replica = kernel.replica
-        self.plans = readers.plans
+        self.plans = plans = readers.plans
         clock = readers.clock
-        plans = self.plans
         records = kernel.storage.records
         self.builder = FragmentBuilder(readers, StripeCoder(readers), records, replica.local)
         meter = UsageMeter(plans, clock)
@@ -81,9 +80,8 @@ class ErasureCoding:
         self.forecasts = Forecasts(self.status, kernel.env.in_thread, kernel.redundancy)
         self._inventory = background.inventory
 
-        replica.local.handlers.update(
-            self._handlers(ChunkLookup(plans.view, records, self.rebalance))
-        )
+        chunk_lookup = ChunkLookup(plans.view, records, self.rebalance)
+        replica.local.handlers.update(self._handlers(chunk_lookup))
         records.hooks.append(self)
         downloads.recent = RecentChunks(clock, kernel.coordinator.bodies.budget)
         downloads.is_in_place = self.rebalance.is_finished

@@ -218,10 +218,8 @@ async def _build_copy_upload(
         and has_same_encryption
         and (requested_algorithm is None or algorithm in checksums)
     ):
-        for name in (
-            PARTS_META,
-            *(CHECKSUM_META_PREFIX + checksum_name for checksum_name in checksums),
-        ):
+        checksum_fields = [CHECKSUM_META_PREFIX + name for name in checksums]
+        for name in (PARTS_META, *checksum_fields):
             if name in version.meta:
                 meta[name] = version.meta[name]
         if encryption_key is not None:

@@ -132,17 +132,13 @@ async def list_versions(store: S3Store, call: S3Call) -> HttpResponse:
     render_owner = make_owner_renderer(store, call.known_bucket)
     include_metadata = call.is_true("metadata")
     for file_version in page.versions:
+        version = file_version.version
         metadata = ""
         if include_metadata and not file_version.is_delete_marker:
             old_id = None if file_version.is_latest else file_version.id
-            metadata = metadata_elements(
-                call, file_version.key, file_version.version, old_version_id=old_id
-            )
-        elements.append(
-            _version_element(
-                file_version, encode, render_owner(file_version.version.notes), metadata
-            )
-        )
+            metadata = metadata_elements(call, file_version.key, version, old_version_id=old_id)
+        owner = render_owner(version.notes)
+        elements.append(_version_element(file_version, encode, owner, metadata))
     elements += prefix_elements(page.prefixes, encode)
     return xml_response("ListVersionsResult", elements)
 

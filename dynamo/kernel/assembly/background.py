@@ -94,7 +94,23 @@ class BackgroundTasks:
         )
         replica.local.handlers[TombstoneCandidates] = self.tombstone_collector.offer_candidates
 
-        # Disk recovery and rebalancing.
+        self._build_rebalancing(context, replica, isolated_files, poll_s)
+        self._build_disk_repair(settings, env, bucket_changes.defaults)
+        locator = Locator(view, self.corruption_repair, cluster.identity.boot, node_state)
+        self.inventory = Inventory(locator, node_state, self.sweep)
+
+    def _build_rebalancing(
+        self,
+        context: RepairContext,
+        replica: ReplicaParts,
+        isolated_files: IsolatedFiles,
+        poll_s: float,
+    ) -> None:
+        """Build the tasks of disk recovery and rebalancing."""
+        clock = self._clock
+        cluster = self._cluster
+        view = cluster.view
+        node_state = self._storage.node_state
         recovery_puller = PartitionPuller(
             context, cluster.refilling, clock, self._make_state_sources()
         )
@@ -111,9 +127,6 @@ class BackgroundTasks:
         )
         replica.local.handlers[PullAgain] = self.transfer.promise_pull
         self.cleanup = Cleanup(context, node_state, clock)
-        self._build_disk_repair(settings, env, bucket_changes.defaults)
-        locator = Locator(view, self.corruption_repair, cluster.identity.boot, node_state)
-        self.inventory = Inventory(locator, node_state, self.sweep)
 
     def add(
         self,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from random import Random
 
 from twisted.internet.defer import Deferred
 
@@ -44,7 +45,6 @@ def build_coordinator(
     clock = env.reactor
     records = storage.records
     rng = env.fork_rng()
-    quorums = settings.replication
     limits = settings.limits
     timeout = settings.limits.request_timeout
     stamps = StampClock(storage.hybrid, cluster.agreed_clock.wall_ms)
@@ -58,10 +58,38 @@ def build_coordinator(
         has_feed_consumers=partial(_has_feed_consumers, extensions, storage, cluster),
         older_members=cluster.older,
     )
-    buckets = BucketCoordinator(
-        view=view,
+    buckets = _build_bucket_coordinator(settings, env, storage, cluster, rng, stamps)
+    issuer = DotIssuer(replication, replica.reserver)
+    replica.local.handlers[Reserve] = lambda op: Deferred.fromCoroutine(issuer.reserve(op))
+    replica.local.handlers.update(buckets.handlers())
+    replicas = Replicas(buckets, writer, rng)
+    size_limit = min(limits.max_object_bytes, FILE_BYTES_MAX)
+    bodies = BodyTransfer(view, clock, rng, size_limit, timeout, budget, env.in_thread)
+    secrets = settings.cluster.listed_secrets
+    older_members = cluster.older
+    tokens = (
+        ContextTokens(secrets, view)
+        if older_members is None
+        else older_members.context_tokens(secrets)
+    )
+    return Coordinator(replicas, bodies, tokens, extensions.coordinator(replicas))
+
+
+def _build_bucket_coordinator(
+    settings: Settings,
+    env: Environment,
+    storage: StorageParts,
+    cluster: ClusterParts,
+    rng: Random,
+    stamps: StampClock,
+) -> BucketCoordinator:
+    quorums = settings.replication
+    limits = settings.limits
+    timeout = limits.request_timeout
+    return BucketCoordinator(
+        view=cluster.view,
         table=storage.buckets,
-        clock=clock,
+        clock=env.reactor,
         defaults=Defaults(
             n=quorums.n, r=quorums.r, w=quorums.w, quorum=quorums.quorum, timeout=timeout
         ),
@@ -77,20 +105,6 @@ def build_coordinator(
         older_members=cluster.older,
         stamps=stamps,
     )
-    issuer = DotIssuer(replication, replica.reserver)
-    replica.local.handlers[Reserve] = lambda op: Deferred.fromCoroutine(issuer.reserve(op))
-    replica.local.handlers.update(buckets.handlers())
-    replicas = Replicas(buckets, writer, rng)
-    size_limit = min(limits.max_object_bytes, FILE_BYTES_MAX)
-    bodies = BodyTransfer(view, clock, rng, size_limit, timeout, budget, env.in_thread)
-    secrets = settings.cluster.listed_secrets
-    older_members = cluster.older
-    tokens = (
-        ContextTokens(secrets, view)
-        if older_members is None
-        else older_members.context_tokens(secrets)
-    )
-    return Coordinator(replicas, bodies, tokens, extensions.coordinator(replicas))
 
 
 def _has_feed_consumers(

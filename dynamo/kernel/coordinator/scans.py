@@ -77,12 +77,7 @@ class Scanner:
         `first_request` goes to each node. If a node fails, the scan and the callback restart.
         Keys with too few readable replicas yield `UNREADABLE`. Raises `QuorumNotMet`.
         """
-        limit = first_request.limit
-        if (
-            not first_request.file and b"\0" not in first_request.prefix
-        ):  # Otherwise one partition has all keys.
-            expected_keys = limit * quorum.listing_n / max(len(self.view.ring.members), 1)
-            limit = min(limit, ceil(expected_keys + MARGIN_SIGMAS * sqrt(expected_keys)) + 1)
+        limit = self._limit_per_node(quorum, first_request)
         first_request = msgspec.structs.replace(first_request, limit=limit, marks_corrupt=True)
         read_quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, FETCH_TIMEOUT_S))
 
@@ -124,6 +119,14 @@ class Scanner:
                     # The node counts again as soon as it learns that the other one is down.
                     retry_for_s = quorum.timeout
                 hint_holders |= pending_hints.names
+
+    def _limit_per_node(self, quorum: QuorumOptions, request: peer_messages.Scan) -> int:
+        """Return how many keys to request from each node at first."""
+        limit = request.limit
+        if request.file or b"\0" in request.prefix:  # One partition has all keys.
+            return limit
+        expected_keys = limit * quorum.listing_n / max(len(self.view.ring.members), 1)
+        return min(limit, ceil(expected_keys + MARGIN_SIGMAS * sqrt(expected_keys)) + 1)
 
     def _find_cover(
         self,

@@ -134,12 +134,10 @@ class Membership:
         transfers: MemoryBudget,
     ) -> None:
         local_info = identity.info()
-        clock = identity.clock
-        protocol = identity.protocol
+        self._clock = clock = identity.clock
         self.name = local_info.name
         self.identity = identity
-        self.protocol = protocol
-        self._clock = clock
+        self.protocol = identity.protocol
         self._pauses = pauses
         self._client = client
         self._swim = swim
@@ -159,16 +157,27 @@ class Membership:
         self.events: deque[MemberEvent] = deque(maxlen=EVENTS_MAX)
         self.notices = MemberNotices(identity.journal.publish, local_info.name)
         self.gossip = GossipProtocol(swim, codec, clock, self)
-        other_seeds = [
-            seed for seed in identity.config.cluster.seeds if str(seed) != swim.me.address
-        ]
-        self._seeds = Seeds(other_seeds, clock, self, identity.config.listen.cluster)
+        config = identity.config
+        other_seeds = [seed for seed in config.cluster.seeds if str(seed) != swim.me.address]
+        self._seeds = Seeds(other_seeds, clock, self, config.listen.cluster)
         self.admission = PeerAdmission(identity, swim.lineages)
         self.foreign_nodes: BoundedMap[str, tuple[str, float]] = BoundedMap(FOREIGN_NODES_MAX)
         """The name and last contact of nodes of other clusters with this name, by address."""
         self.tcp_fallback = TcpFallback(
             self, timeout, local_info.cluster_name, self.admission, self.gossip.dropped
         )
+        self._build_peer_tracking(local_info, ring_member, timeout, rng)
+        self._use_layout()
+        pauses.watch(self._after_pause)
+        self._buckets.damage_watchers.append(self.handshakes.repeat_all)
+
+    def _build_peer_tracking(
+        self, local_info: NodeInfo, ring_member: RingMember, timeout: float, rng: Random
+    ) -> None:
+        """Build the parts that track the health of the members, and this node's readiness."""
+        identity = self.identity
+        protocol = self.protocol
+        clock = self._clock
         self.peers = peers = PeerTable(local_info.name, protocol, clock, self)
         self.handshakes = Handshakes(
             local_info, peers, protocol, self._buckets, clock, timeout, self
@@ -180,9 +189,6 @@ class Membership:
         self.readiness = Readiness(
             identity, self.gossip, self.layouts, self.local_health, self.admission, rng
         )
-        self._use_layout()
-        pauses.watch(self._after_pause)
-        self._buckets.damage_watchers.append(self.handshakes.repeat_all)
 
     def _after_pause(self, is_long: bool) -> None:
         """Catch up with all members, unless the pause was too short to miss a reminder."""

@@ -177,11 +177,8 @@ class HintedHandoff(Task):
                 continue  # When the record is repaired, a later round delivers it.
             if stuck_rows.get(row) == record.context:
                 continue
-            calls.append(
-                Deferred.fromCoroutine(
-                    self._send_record(target, self._make_merge(hint, record), row)
-                )
-            )
+            merge = self._make_merge(hint, record)
+            calls.append(Deferred.fromCoroutine(self._send_record(target, merge, row)))
             rows.append(row)
             hints.append(hint)
             size += sum(version.size for version in record.versions if not version.coded)
@@ -201,11 +198,8 @@ class HintedHandoff(Task):
             self.delivered += len(delivered_hints)
             self._report_delivered(target, len(delivered_hints), started_at, is_removed)
         # If every hint of a full batch was skipped, there may be others after them.
-        return (
-            bool(delivered_hints)
-            or is_partial
-            or (not calls and len(batch) == BATCH and not has_wrapped)
-        )
+        is_skipped = not calls and len(batch) == BATCH and not has_wrapped
+        return bool(delivered_hints) or is_partial or is_skipped
 
     def _report_delivered(
         self, target: str, count: int, started_at: float, is_removed: bool

@@ -259,11 +259,7 @@ class RingApi:
         )
         next_members = members_after(change, layout, _joining_member(change.name, members))
         # The node that is to join need not be running yet. The plan counts it as up.
-        alive = {
-            m.name
-            for m in next_members
-            if m.name not in livenesses or livenesses[m.name] in LIVE_STATES
-        }
+        alive = {member.name for member in next_members if member.name not in livenesses}
         alive |= {name for name, liveness in livenesses.items() if liveness in LIVE_STATES}
         restoring = {name for name, member in members.items() if member.refill is not None}
         stored_data = _replicated_data(members.values(), forecast or Forecast())

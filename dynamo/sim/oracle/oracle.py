@@ -246,6 +246,11 @@ class Oracle:
         self.world.run_until(
             lambda: not idle_checks.is_freeing_chunks(), SETTLE_POLL_S, SETTLE_TIMEOUT_S
         )
+        self._run_final_checks(inject_bit_rot)
+
+    def _run_final_checks(self, inject_bit_rot: Callable[[], None]) -> None:
+        """Check a cluster that has had time to converge."""
+        idle_checks = self._idle_checks
         idle_checks.clock_skew_s = self._clock_errors[1] - self._clock_errors[0] + STAMP_TOLERANCE_S
         if not self._nodes.is_recovered():
             self.live_checks.record_violation(

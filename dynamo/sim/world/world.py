@@ -121,15 +121,12 @@ class World:
         ]
         """All possible node names, including spare machines."""
         self._by_host = members_by_host(self.names)
-        self.members = tuple(
-            n for host in hosts[: founders or size] for n in self.configured_members(host)
-        )
+        self.members = tuple(n for h in hosts[: self._founders] for n in self.configured_members(h))
         """The members of the ring, as far as the simulator knows."""
         self.has_ring_changes = bool(founders)
         """True if the ring may change during the run."""
         self.absent = dict.fromkeys(name for name in self.names if name not in self.members)
-        """Nodes that do not belong to the cluster, because they have not joined yet or have
-        left."""
+        """Nodes that have not joined the cluster yet, or have left it."""
         self.member_since = dict.fromkeys(self.members, float("-inf"))
         """Virtual time at which each member first started as a member."""
         for name in self.names:

@@ -117,13 +117,8 @@ def make(
     grants = list(_read_grants(rights))
     _check_new_key(client, name, key_id, [path for path, _ in grants])
     body: dict[str, Any] = {"name": name, "create_buckets": create_buckets}
-    optional_fields = {
-        "email": email or None,
-        "expires": expires_at,
-        "id": key_id,
-        "secret": secret,
-    }
-    body |= {field: value for field, value in optional_fields.items() if value is not None}
+    options = {"email": email or None, "expires": expires_at, "id": key_id, "secret": secret}
+    body |= {field: value for field, value in options.items() if value is not None}
     # A retry could create a second key.
     new_key = client.request("POST", "/v1/keys", body=body, repeat=False).json()
     quoted_id = shlex.quote(new_key["id"])

@@ -155,12 +155,24 @@ def check(session: Session, path: Path, as_json: bool) -> None:
             "warnings": warnings.messages,
         }
         click.echo(json.dumps(report))
+    _require_intact(repo, damaged_files, missing_files, progress.counts["newest"])
+    print_message(
+        f"The backup is intact: {format_count(len(times), 'snapshot')} in "
+        f"{format_size(progress.counts['bytes'])}. The newest is from "
+        f"{format_snapshot_time(times[-1], now)}."
+    )
+
+
+def _require_intact(
+    repo: BackupRepository, damaged_files: list[str], missing_files: list[str], newest_faults: int
+) -> None:
+    """Raise `Failure` if a check has found damage, or faults in the newest snapshot."""
     damage_note = f" Damaged: {render_names(damaged_files)}. Do not trust this disk." * bool(
         damaged_files
     )
     if missing_files:
         damage_note += f" Missing: {render_names(missing_files)}. {advise_on_missing(repo)}"
-    if progress.counts["newest"]:
+    if newest_faults:
         raise Failure(
             "The newest snapshot cannot be fully restored. If the cluster still has the files, "
             f"`dynamo backup make` reads them again.{damage_note}"
@@ -169,11 +181,6 @@ def check(session: Session, path: Path, as_json: bool) -> None:
         raise Failure(
             f"The newest {'remaining ' * bool(missing_files)}snapshot is intact.{damage_note}"
         )
-    print_message(
-        f"The backup is intact: {format_count(len(times), 'snapshot')} in "
-        f"{format_size(progress.counts['bytes'])}. The newest is from "
-        f"{format_snapshot_time(times[-1], now)}."
-    )
 
 
 @command.command()

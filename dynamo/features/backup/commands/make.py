@@ -133,14 +133,9 @@ def make(
         f"{format_size(repo.added_bytes)}. Earlier snapshots are kept {retention_phrase}."
     )
     # A damaged backup fails the job. Pruning that only awaits a decision or a reader does not.
-    if (
-        keep
-        and job.prune_failure
-        and job.prune_failure.exit_code not in (EXIT_USAGE, EXIT_TEMPFAIL)
-    ):
-        raise Failure(
-            "The snapshot is saved, but --keep was not applied.", job.prune_failure.exit_code
-        )
+    failure = job.prune_failure
+    if keep and failure and failure.exit_code not in (EXIT_USAGE, EXIT_TEMPFAIL):
+        raise Failure("The snapshot is saved, but --keep was not applied.", failure.exit_code)
 
 
 @attrs.define(eq=False)

@@ -135,11 +135,8 @@ class BucketRestorer:
                 else:
                     small_records.append(record)
             except BackupFileDamaged:
-                self._count_outcome(
-                    record,
-                    "damaged",
-                    check.DAMAGED_CONTENT + self._suggest_snapshot(record, "damaged"),
-                )
+                advice = self._suggest_snapshot(record, "damaged")
+                self._count_outcome(record, "damaged", check.DAMAGED_CONTENT + advice)
         for start in range(0, len(small_records), RECORDS_MAX):
             self._store_records(small_records[start : start + RECORDS_MAX], {})
 

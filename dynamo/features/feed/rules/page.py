@@ -300,21 +300,7 @@ class PageBuilder:
         first_unread = dict(self._blockers)
         for item in self._pending:
             first_unread.setdefault(item.member, item)
-        tags = {tag_of(name) for name in self._members if name not in self._member_reports}
-        # An unresponsive member drops out of the current scan, and is scanned later.
-        offsets = {
-            tag: n for tag, n in old_position.read.items() if tag in tags - old_position.passing
-        }
-        times_ms = [now_ms]
-        for name, log in self.logs.items():
-            offsets[tag_of(name)] = (
-                self._offset_before(first_unread[name]) if name in first_unread else log.last
-            )
-            if name in first_unread or not log.is_at_end:
-                times_ms.append(
-                    (first_unread[name].offset if name in first_unread else log.last)
-                    // OFFSETS_PER_MS
-                )
+        offsets, read_until_ms = self._measure_progress(first_unread, now_ms)
         scanned_members = self._scanned_members
         scan_key = self._scan_key
         is_first_pass = old_position.is_first_pass
@@ -335,18 +321,15 @@ class PageBuilder:
         since_ms = (
             old_position.since_ms
             if scanned_members and not is_first_pass
-            else max(old_position.since_ms, min(times_ms))
+            else max(old_position.since_ms, read_until_ms)
         )
         unfinished_members = [
             name for name, log in self.logs.items() if name in first_unread or not log.is_at_end
         ]
         unfinished_members += [_FULL_SCAN] if scanned_members else []
         if unfinished_members:
-            offsets |= {
-                tag: n
-                for tag, n in self._departed_offsets.items()
-                if tag not in old_position.passing
-            }
+            departed_offsets = self._departed_offsets.items()
+            offsets |= {tag: n for tag, n in departed_offsets if tag not in old_position.passing}
         position = Position(
             old_position.bucket_id,
             old_position.began,
@@ -360,6 +343,28 @@ class PageBuilder:
             old_position.resolved_ms if unfinished_members else self._compute_watermark(now_ms),
         )
         return position, any(name not in self._blockers for name in unfinished_members)
+
+    def _measure_progress(
+        self, first_unread: Mapping[str, _WorkItem], now_ms: int
+    ) -> tuple[dict[int, int], int]:
+        """Return the offsets read by tag, and the time up to which all logs have been read."""
+        old_position = self._position
+        tags = {tag_of(name) for name in self._members if name not in self._member_reports}
+        # An unresponsive member drops out of the current scan, and is scanned later.
+        offsets = {
+            tag: n for tag, n in old_position.read.items() if tag in tags - old_position.passing
+        }
+        times_ms = [now_ms]
+        for name, log in self.logs.items():
+            offsets[tag_of(name)] = (
+                self._offset_before(first_unread[name]) if name in first_unread else log.last
+            )
+            if name in first_unread or not log.is_at_end:
+                times_ms.append(
+                    (first_unread[name].offset if name in first_unread else log.last)
+                    // OFFSETS_PER_MS
+                )
+        return offsets, min(times_ms)
 
     def _compute_watermark(self, now_ms: int) -> int:
         """Return the watermark for a consumer that has read all logs to the end."""

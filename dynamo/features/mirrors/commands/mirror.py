@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import click
@@ -319,9 +319,13 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
                 )
             bar.show(reason)
             timing.sleep(POLL_INTERVAL_S)
-    omissions = sorted(
-        {omission for state in states.values() for omission in state.get("omissions", ())}
-    )
+    message = _describe_completion(states.values(), samples)
+    click.echo(printable(message) if mirrors else "All mirrors are disabled.", err=True)
+
+
+def _describe_completion(states: Iterable[Json], samples: list[tuple[Json, list[Json]]]) -> str:
+    """Summarize mirrors that have caught up, given their states and sampled differences."""
+    omissions = sorted({omission for state in states for omission in state.get("omissions", ())})
     message = (
         f"All files are copied, but some copies lack {render_names(omissions)}."
         if omissions
@@ -333,7 +337,7 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
         )
         for mirror, differences in samples
     )
-    click.echo(printable(message) if mirrors else "All mirrors are disabled.", err=True)
+    return message
 
 
 def _sample_differences(client: NodeClient, mirror: Json) -> list[Json]:

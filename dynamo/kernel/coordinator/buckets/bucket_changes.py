@@ -196,11 +196,9 @@ class BucketCoordinator:
             if node is not None and (
                 not may_have_rivals or await self._announce_intent(intent, deadline)
             ):
-                # Some members may now store this state. A retry with another state could create the
-                # bucket twice, so this request tries no other.
-                if (
-                    created_bucket := await self._publish_creation(bucket, new_state, deadline)
-                ) is None:
+                # Members may now store this state. Trying another could create the bucket twice.
+                created_bucket = await self._publish_creation(bucket, new_state, deadline)
+                if created_bucket is None:
                     continue
                 if not new_state.is_entry:
                     self.notify(bucket_made(name, self.view.name))

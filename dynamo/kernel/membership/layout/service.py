@@ -114,6 +114,15 @@ class LayoutService:
     `me` is this node with the zone and weight of its configuration.
     """
 
+    _synced_for: tuple[RingMember, ...] = ()
+    """The members of the latest pending ring for which this node has received all its data."""
+
+    _ready_since: tuple[int, float] = (0, 0.0)
+    """A layout version, and when it became ready to advance to the next stage."""
+
+    _joining_since: tuple[int, float] = (0, 0.0)
+    """A layout version, and when this node began waiting to propose its join under it."""
+
     _highest_reported: int = 0
     """The highest layout version reported by another member."""
 
@@ -151,12 +160,6 @@ class LayoutService:
         """The lineage id to use if this node bootstraps a cluster."""
         self._bootstrap_key = rng.randbytes(32)
         """The shared key to use if this node bootstraps a cluster."""
-        self._synced_for: tuple[RingMember, ...] = ()
-        """The members of the latest pending ring for which this node has received all its data."""
-        self._ready_since: tuple[int, float] = (0, 0.0)
-        """A layout version, and when it became ready to advance to the next stage."""
-        self._joining_since: tuple[int, float] = (0, 0.0)
-        """A layout version, and when this node began waiting to propose its join under it."""
         self._offered_lineages: set[int] = set()
         """The lineage ids of the new clusters that this node was asked to vote for."""
         self._timer: IDelayedCall | None = None

@@ -251,9 +251,15 @@ class _DirectoryOpener:
             )
         if not (inspection.damage or inspection.meta) and self._has_chunks():
             self._check_store_is_new()
+        self._check_chunks_are_present(store_id)
+
+    def _check_chunks_are_present(self, store_id: str) -> None:
+        """Refuse to start without the chunks, or warn if other members may restore them."""
         # An empty directory may be the mount point of an unmounted disk.
         is_unmounted = lexists(self.chunks_dir) and not has_entries(self.chunks_dir)
-        are_chunks_missing = inspection.chunks and label is None and not self._has_chunks()
+        are_chunks_missing = (
+            self.inspection.chunks and self.label is None and not self._has_chunks()
+        )
         if (is_unmounted and store_id) or (
             are_chunks_missing and (exists(self.chunks_dir) or self._is_alone())
         ):

@@ -170,24 +170,17 @@ class RecordStore(RecordReader):
         self.watches.record_write(bucket_id, key)
         new_versions = () if draft is None else (draft,)
         row = row_keys.row_key(bucket_id, key)
-        table, other_table = (RECORDS, HELD) if is_owner else (HELD, RECORDS)
+        table = RECORDS if is_owner else HELD
 
         def job(txn: Transaction, effects: CommitEffects) -> Record:
             self.buckets.require_not_deleted(bucket_id, txn)
             self.leave_retired_epoch(txn)
-            base_record = old = load_for_write(txn, effects, table, bucket_id, key)
-            other_record = load_for_write(txn, effects, other_table, bucket_id, key)
-            if other_record.has_history():
-                base_record = old.merge(
-                    bodies.join_bodies(txn, other_table, row, other_record), latest=latest
-                )
-            write_context = (
-                join_contexts(base_record.context, claims)
-                if context is None and claims
-                else context
-            )
+            old, base = _load_write_base(txn, effects, table, bucket_id, key, latest=latest)
+            write_context = context
+            if context is None and claims:
+                write_context = join_contexts(base.context, claims)
             new = write_version(
-                txn, base_record, draft, actor, stamp, write_context, latest, write, author
+                txn, base, draft, actor, stamp, write_context, latest, write, author
             )
             if not new.has_history():
                 new = make_lost_tombstone(txn, table, row, actor, stamp)
@@ -491,3 +484,23 @@ class RecordStore(RecordReader):
         if freeable:
             self.free_chunks(freeable)
         return result
+
+
+def _load_write_base(
+    txn: Transaction,
+    effects: CommitEffects,
+    table: str,
+    bucket_id: bytes,
+    key: bytes,
+    *,
+    latest: bool,
+) -> tuple[Record, Record]:
+    """Return a key's record in `table`, and its merge with that in the other table of records."""
+    other_table = HELD if table == RECORDS else RECORDS
+    record = load_for_write(txn, effects, table, bucket_id, key)
+    other_record = load_for_write(txn, effects, other_table, bucket_id, key)
+    if not other_record.has_history():
+        return record, record
+    row = row_keys.row_key(bucket_id, key)
+    other_record = bodies.join_bodies(txn, other_table, row, other_record)
+    return record, record.merge(other_record, latest=latest)

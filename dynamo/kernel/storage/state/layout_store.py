@@ -86,18 +86,7 @@ class LayoutStore:
         def job(txn: Transaction) -> bool:
             if layout.order <= (old_layout := _read_layout(txn)).order:
                 return False
-            if layout.has_secondary_members:
-                txn.put("meta", MULTI_MEMBER_BARRIER, ROW_FORMAT)
-            elif old_layout.has_secondary_members:
-                txn.delete("meta", MULTI_MEMBER_BARRIER)
-            if layout.evicted:
-                txn.put("meta", EVICTION_BARRIER, ROW_FORMAT)
-            elif old_layout.evicted:
-                txn.delete("meta", EVICTION_BARRIER)
-            if layout.balances_fragments:
-                txn.put("meta", PLACEMENT_BARRIER, ROW_FORMAT)
-            if layout.has_disks:
-                raise_format(txn, SIZED_MEMBERS)
+            _update_barriers(txn, old_layout, layout)
             write_fact(txn, LAYOUT_ROW, LAYOUT.encode(layout))
             if needs_refill:
                 write_fact(txn, REFILL, ROW_FORMAT)
@@ -177,3 +166,19 @@ def _read_vote(view: View) -> AcceptorState:
 def _read_layout(view: View) -> Layout:
     data = read_fact(view, LAYOUT_ROW)
     return LAYOUT.decode(data) if data is not None else NONE
+
+
+def _update_barriers(txn: Transaction, old_layout: Layout, layout: Layout) -> None:
+    """Keep releases that would misread `layout` from opening the store."""
+    if layout.has_secondary_members:
+        txn.put("meta", MULTI_MEMBER_BARRIER, ROW_FORMAT)
+    elif old_layout.has_secondary_members:
+        txn.delete("meta", MULTI_MEMBER_BARRIER)
+    if layout.evicted:
+        txn.put("meta", EVICTION_BARRIER, ROW_FORMAT)
+    elif old_layout.evicted:
+        txn.delete("meta", EVICTION_BARRIER)
+    if layout.balances_fragments:
+        txn.put("meta", PLACEMENT_BARRIER, ROW_FORMAT)
+    if layout.has_disks:
+        raise_format(txn, SIZED_MEMBERS)
