@@ -346,7 +346,7 @@ class PageBuilder:
 
     def _measure_progress(
         self, first_unread: Mapping[str, _WorkItem], now_ms: int
-    ) -> tuple[dict[int, int], int]:
+    ) -> tuple[dict[bytes, int], int]:
         """Return the offsets read by tag, and the time up to which all logs have been read."""
         old_position = self._position
         tags = {tag_of(name) for name in self._members if name not in self._member_reports}
