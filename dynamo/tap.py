@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import asdict, replace
 from twisted.application.service import IService, MultiService
 from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
 from twisted.logger import ILogObserver, globalLogPublisher
 from twisted.python import usage
 from twisted.python.components import Componentized
@@ -52,6 +53,7 @@ from dynamo.process.service_manager import ServiceManager
 from dynamo.process.signals import install_signal_handlers
 from dynamo.runtime import stalls
 from dynamo.runtime.heap_cleaner import clean_heap_regularly
+from dynamo.runtime.node_reactor import INodeReactor, IRealReactor
 from dynamo.runtime.paths import exists
 
 if TYPE_CHECKING:
@@ -165,12 +167,12 @@ class NodeService(MultiService):
         # During a restart the node is already stopping, and `restart` ends the process.
         return super().stopService() if self._stopping is None else Deferred()
 
-    def restart(self, clock: Any, reason: str) -> None:
+    def restart(self, clock: IReactorTime, reason: str) -> None:
         """Restart the node because its store is corrupt."""
         restart_process = partial(self._restarter.restart, f"The store is damaged: {reason}.")
         self._stop_and_restart(restart_process, clock, RESTART_S)
 
-    def watch_restart_requests(self, reactor: Any, config: Config, stop_s: float) -> None:
+    def watch_restart_requests(self, reactor: INodeReactor, config: Config, stop_s: float) -> None:
         """Restart the node when `dynamo expand` requests it, allowing `stop_s` for shutdown."""
 
         def restart_process() -> None:
@@ -191,7 +193,7 @@ class NodeService(MultiService):
         reactor.callLater(restart_request.POLL_INTERVAL_S, thread.start)
 
     def _stop_and_restart(
-        self, restart_process: Callable[[], object], clock: Any, timeout_s: float
+        self, restart_process: Callable[[], object], clock: IReactorTime, timeout_s: float
     ) -> None:
         """Stop the node and call `restart_process`, after `timeout_s` at the latest."""
         if self.running and self._stopping is None:
@@ -228,7 +230,7 @@ class HostService(NodeService):
         )
         return super().stopService()
 
-    def refuse(self, reactor: Any, reason: str) -> None:
+    def refuse(self, reactor: IRealReactor, reason: str) -> None:
         """Stop the processes and end with status 1, because one of them cannot start."""
         log.make_logger().critical("{why}", why=reason)
         status_pipe, self._status_pipe = self._status_pipe, None
@@ -310,7 +312,7 @@ def _check_ports(config: Config, path: str, timeout_s: float) -> Config:
     return check_usable(config, path, os.environ)
 
 
-def _make_node(config: Config, twistd: dict[str, Any], reactor: Any) -> NodeService:
+def _make_node(config: Config, twistd: dict[str, Any], reactor: IRealReactor) -> NodeService:
     """Return the service of a node that runs in this process."""
     from dynamo.kernel.storage.directory.opening import request_integrity_check
 
@@ -360,7 +362,7 @@ def _watch_extra_members(node: Node) -> None:
     check_layout()
 
 
-def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostService:
+def _make_host(config: Config, twistd: dict[str, Any], reactor: IRealReactor) -> HostService:
     """Return the service of a node whose members run in processes of their own."""
     from dynamo.features.disks.roster import DiskRoster
     from dynamo.features.disks.start import find_disks
@@ -401,20 +403,20 @@ def _make_host(config: Config, twistd: dict[str, Any], reactor: Any) -> HostServ
     return service
 
 
-def _stop_soon(reactor: Any) -> None:
+def _stop_soon(reactor: IRealReactor) -> None:
     # `install_signal_handlers` will replace `reactor.stop`, so the method is looked up when it is
     # called.
     reactor.callLater(0, lambda: reactor.stop())
 
 
 def _make_service_manager(
-    find_readiness_problem: Callable[[], Problem | None], reactor: Any
+    find_readiness_problem: Callable[[], Problem | None], reactor: IReactorTime
 ) -> ServiceManager:
     return ServiceManager(os.environ.get("NOTIFY_SOCKET", ""), find_readiness_problem, reactor)
 
 
 def _install_handlers(
-    reactor: Any, reopen: Callable[[], None], watch_restart_requests: Callable[[], None]
+    reactor: IRealReactor, reopen: Callable[[], None], watch_restart_requests: Callable[[], None]
 ) -> None:
     install_signal_handlers(reactor, reopen)
     clean_heap_regularly(reactor)
@@ -441,7 +443,7 @@ def _report_startup_failure(twistd: Mapping[str, Any], reason: str) -> None:
 
 
 def _make_log_observer(
-    config: Config, twistd: Mapping[str, Any], reactor: Any
+    config: Config, twistd: Mapping[str, Any], reactor: IReactorFromThreads
 ) -> tuple[ILogObserver | None, Callable[[], None]]:
     """Return the log observer for twistd's options, and a function that reopens the log file.
 

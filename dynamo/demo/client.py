@@ -12,6 +12,8 @@ from twisted.internet.defer import TimeoutError as DeferredTimeout
 from twisted.internet.error import ConnectError, ConnectionClosed
 from twisted.web.client import Agent, HTTPConnectionPool, RequestTransmissionFailed, ResponseFailed
 
+from dynamo.runtime.node_reactor import INodeReactor
+
 CONNECT_SECONDS = 2.0
 REQUEST_SECONDS = 15.0
 """The default request timeout."""
@@ -47,7 +49,7 @@ class DemoResponse:
 class DemoClient:
     """An HTTP client that opens a new connection for each request."""
 
-    def __init__(self, reactor: Any) -> None:
+    def __init__(self, reactor: INodeReactor) -> None:
         self._reactor = reactor
         pool = HTTPConnectionPool(reactor, persistent=False)
         self._http = HTTPClient(Agent(reactor, connectTimeout=CONNECT_SECONDS, pool=pool))

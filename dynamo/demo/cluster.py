@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
-from typing import Any
 
 from blake3 import blake3
 from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from dynamo.demo import node_files
@@ -27,7 +27,9 @@ POLL_SECONDS = 0.05
 class DemoCluster:
     """The nodes of the demo. `launcher` must be connected before the first node starts."""
 
-    def __init__(self, reactor: Any, nodes: Sequence[NodeProcess], client: DemoClient) -> None:
+    def __init__(
+        self, reactor: IReactorTime, nodes: Sequence[NodeProcess], client: DemoClient
+    ) -> None:
         self._reactor = reactor
         self._client = client
         self.nodes = list(nodes)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import LoopingCall
 
 from dynamo.demo.client import DemoClient
@@ -27,7 +27,7 @@ class EventPoller:
 
     def __init__(
         self,
-        reactor: Any,
+        reactor: IReactorTime,
         client: DemoClient,
         cluster: DemoCluster,
         recovered_nodes: Collection[str],

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.error import ConnectionDone
-from twisted.internet.interfaces import IReadDescriptor
+from twisted.internet.interfaces import IReactorFDSet, IReadDescriptor
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -31,7 +31,7 @@ def cbreak_settings(settings: list[Any]) -> list[Any]:
 class Keyboard:
     """The keyboard of the terminal `fd`. `on_key(key)` is called for each key."""
 
-    def __init__(self, reactor: Any, fd: int, on_key: Callable[[str], object]) -> None:
+    def __init__(self, reactor: IReactorFDSet, fd: int, on_key: Callable[[str], object]) -> None:
         self._reactor = reactor
         self._fd = fd
         self._on_key = on_key

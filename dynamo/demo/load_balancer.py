@@ -27,6 +27,7 @@ from dynamo.http import request_head as heads
 from dynamo.http.errors import error_response
 from dynamo.http.request_head import RequestHead
 from dynamo.http.site import Site
+from dynamo.runtime.node_reactor import INodeReactor
 
 CLIENTS_MAX = 200
 """The maximum number of concurrent connections. A browser opens six."""
@@ -58,7 +59,7 @@ class DemoLoadBalancer(Factory):
 
     def __init__(
         self,
-        reactor: Any,
+        reactor: INodeReactor,
         site: Site,
         choose_node: Callable[[Collection[NodeProcess]], NodeProcess | None],
     ) -> None:

@@ -12,9 +12,10 @@ from twisted.internet.protocol import DatagramProtocol, Factory
 
 from dynamo.config import Address
 from dynamo.demo.processes import NodeProcess
+from dynamo.runtime.node_reactor import INodeReactor
 
 
-async def find_port_problem(reactor: Any, nodes: Iterable[NodeProcess]) -> str | None:
+async def find_port_problem(reactor: INodeReactor, nodes: Iterable[NodeProcess]) -> str | None:
     """Return a sentence that says which port cannot be opened and why, or None if all can."""
     for node in nodes:
         listen = node.config.listen

@@ -14,6 +14,7 @@ from typing import Any, Literal
 
 from twisted.internet.defer import Deferred
 from twisted.internet.defer import TimeoutError as DeferredTimeout
+from twisted.internet.interfaces import IReactorSocket, IReactorTime
 from twisted.internet.protocol import Factory, connectionDone
 from twisted.protocols.basic import LineOnlyReceiver
 from twisted.python.failure import Failure
@@ -133,7 +134,7 @@ class Launcher(LineOnlyReceiver):
         """Send a signal such as "SIGTERM", unless the process has ended."""
         self._send(name, node.name)
 
-    async def stop(self, reactor: Any, node: NodeProcess) -> None:
+    async def stop(self, reactor: IReactorTime, node: NodeProcess) -> None:
         """Ask a process to stop, and kill it if it takes too long."""
         self.send_signal(node, "SIGTERM")
         self.send_signal(node, "SIGCONT")
@@ -165,7 +166,9 @@ class Launcher(LineOnlyReceiver):
                 self._on_change(node, node.exit_status or "")
 
 
-def connect_launcher(reactor: Any, launcher_socket: socket.socket, launcher: Launcher) -> None:
+def connect_launcher(
+    reactor: IReactorSocket, launcher_socket: socket.socket, launcher: Launcher
+) -> None:
     """Let `launcher` use the socket that `dynamo.demo.launcher.fork_launcher` returned."""
     launcher_socket.setblocking(False)
     factory = Factory.forProtocol(lambda: launcher)

@@ -9,7 +9,6 @@ import socket
 import sys
 from collections.abc import Sequence
 from importlib import import_module
-from typing import Any
 
 from twisted.internet.task import react
 
@@ -21,6 +20,7 @@ from dynamo.demo.processes import NodeProcess, twistd_command
 from dynamo.demo.steps import Demo
 from dynamo.process.real_node import use_monotonic_time
 from dynamo.process.signals import make_stop_idempotent
+from dynamo.runtime.node_reactor import IRealReactor
 
 
 def run(
@@ -41,7 +41,11 @@ def run(
 
 
 async def _main(
-    reactor: Any, conf_paths: Sequence[str], port: int, started_at: float, launcher: socket.socket
+    reactor: IRealReactor,
+    conf_paths: Sequence[str],
+    port: int,
+    started_at: float,
+    launcher: socket.socket,
 ) -> None:
     """Run the demo. It ends with `SystemExit`, which carries the exit status."""
     use_monotonic_time(reactor)

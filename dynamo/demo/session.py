@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
@@ -20,6 +19,7 @@ from dynamo.demo.samples import GALAXY
 from dynamo.demo.status import DemoStatus, status_lines
 from dynamo.demo.traffic import TrafficGenerator
 from dynamo.errors import DynamoError, OperationRefused
+from dynamo.runtime.node_reactor import IRealReactor
 
 REFRESH_SECONDS = 0.5
 PROBLEMS_SECONDS = 2.0
@@ -46,7 +46,7 @@ class DemoSession:
 
     def __init__(
         self,
-        reactor: Any,
+        reactor: IRealReactor,
         screen: Screen,
         cluster: DemoCluster,
         traffic: TrafficGenerator,

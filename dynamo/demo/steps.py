@@ -30,6 +30,7 @@ from dynamo.demo.traffic import TrafficGenerator
 from dynamo.features.console.api import ConsoleApi
 from dynamo.http.browser_guard import make_rest_guard
 from dynamo.http.site import Site, site
+from dynamo.runtime.node_reactor import IRealReactor
 
 START_SECONDS = 60.0
 PROGRESS_SECONDS = 5.0
@@ -55,7 +56,12 @@ class Demo:
     """A run of the demo. `launcher` is the socket of `dynamo.demo.launcher.fork_launcher`."""
 
     def __init__(
-        self, reactor: Any, nodes: Sequence[NodeProcess], launcher: Any, screen: Screen, port: int
+        self,
+        reactor: IRealReactor,
+        nodes: Sequence[NodeProcess],
+        launcher: Any,
+        screen: Screen,
+        port: int,
     ) -> None:
         self._reactor = reactor
         self._screen = screen

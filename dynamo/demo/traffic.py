@@ -9,9 +9,9 @@ from collections import deque
 from collections.abc import Callable
 from itertools import count
 from random import Random
-from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import LoopingCall, deferLater
 
 from dynamo.demo import samples
@@ -34,7 +34,9 @@ FINISH_SECONDS = 1.0
 
 
 class TrafficGenerator:
-    def __init__(self, reactor: Any, client: DemoClient, rng: Random, cluster: DemoCluster) -> None:
+    def __init__(
+        self, reactor: IReactorTime, client: DemoClient, rng: Random, cluster: DemoCluster
+    ) -> None:
         self._reactor = reactor
         self._client = client
         self._rng = rng

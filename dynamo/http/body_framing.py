@@ -9,9 +9,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Any
 
-from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from dynamo.errors import BadRequest, TooLarge
 
@@ -186,7 +185,7 @@ class Deadline:
 
     __slots__ = ("_armed_for", "_expires_at", "_on_expiry", "_reactor", "_timer")
 
-    def __init__(self, reactor: Any, on_expiry: Callable[[], None]) -> None:
+    def __init__(self, reactor: IReactorTime, on_expiry: Callable[[], None]) -> None:
         self._reactor = reactor
         self._on_expiry = on_expiry
         self._expires_at = NEVER

@@ -11,6 +11,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.http.listening import BACKLOG, accept_in_batches, finish_site, listen_exclusively
 from dynamo.http.site import Site
+from dynamo.runtime.node_reactor import INodeReactor
 
 Endpoint = tuple[str, int]
 """A host and a port."""
@@ -20,7 +21,7 @@ Endpoint = tuple[str, int]
 class ClientPorts:
     """The listening ports for `sites`. `make_factory` returns a site's protocol factory."""
 
-    reactor: Any
+    reactor: INodeReactor
     sites: Sequence[tuple[Endpoint, Site]]
     make_factory: Callable[[Site], Any]
     _ports: list[Any] = attrs.field(factory=list)

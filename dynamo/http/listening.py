@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTCP, IReactorTime
 from twisted.internet.tcp import Port
 
 from dynamo.http.site import Site
@@ -13,7 +14,9 @@ BACKLOG = 1024
 """Length of the accept queue. On overflow, the client's TCP stack retries after a second."""
 
 
-def listen_exclusively(reactor: Any, address: tuple[str, int], factory: Any, backlog: int) -> Any:
+def listen_exclusively(
+    reactor: IReactorTCP, address: tuple[str, int], factory: Any, backlog: int
+) -> Any:
     """Listen on a port exclusively. Raise `CannotListenError` if it is in use."""
     host, port = address
     return reactor.listenTCP(port, factory, backlog=backlog, interface=host)
@@ -35,12 +38,12 @@ def accept_in_batches(port: Any) -> None:
         port.doRead = accept_batch  # type: ignore[method-assign]
 
 
-async def finish_site(site: Site, seconds: float, reactor: Any) -> None:
+async def finish_site(site: Site, seconds: float, reactor: IReactorTime) -> None:
     """Wait up to `seconds` for a port's in-flight requests, then abort the rest."""
     await wait_at_most(site.finish(), seconds, reactor)
     site.abort()
 
 
-async def wait_at_most(deferred: Deferred[None], seconds: float, reactor: Any) -> None:
+async def wait_at_most(deferred: Deferred[None], seconds: float, reactor: IReactorTime) -> None:
     """Wait up to `seconds` for `deferred`. A timeout is not an error."""
     await deferred.addTimeout(seconds, reactor, lambda result, seconds: None)

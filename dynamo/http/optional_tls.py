@@ -7,7 +7,7 @@ from typing import Any
 
 import attrs
 from OpenSSL import SSL
-from twisted.internet.interfaces import IOpenSSLContextFactory, IProtocolFactory
+from twisted.internet.interfaces import IOpenSSLContextFactory, IProtocolFactory, IReactorTime
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.tcp import Connection
 
@@ -42,7 +42,7 @@ class OptionalTlsFactory(Factory):
 
     wrapped_factory: IProtocolFactory
     tls: IOpenSSLContextFactory
-    clock: Any
+    clock: IReactorTime
     accepts_plaintext: Callable[[], bool]
     connections: Connections
 

@@ -8,6 +8,7 @@ from typing import Any
 from wsgiref.handlers import format_date_time
 
 import attrs
+from twisted.internet.interfaces import IReactorTime
 
 from dynamo.http.browser_guard import Guard, allow_all
 from dynamo.http.connections import Connections
@@ -42,7 +43,7 @@ ErrorFormat = Callable[[BaseException, bytes], HttpResponse]
 class Port:
     """Settings and shared state of an HTTP port."""
 
-    reactor: Any
+    reactor: IReactorTime
     """The reactor. Only its clock and timers are used."""
 
     wall_clock: Callable[[], float]

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from dynamo.runtime.stalls import timed
@@ -22,7 +22,7 @@ class SharedPage:
     Rendering always starts after a request arrives, so results are never stale.
     """
 
-    def __init__(self, clock: Any, render: Callable[[], Iterable[bytes]]) -> None:
+    def __init__(self, clock: IReactorTime, render: Callable[[], Iterable[bytes]]) -> None:
         self._clock = clock
         self._render = render
         self._waiters: list[Deferred[bytes]] = []

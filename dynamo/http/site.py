@@ -7,6 +7,7 @@ from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.protocol import ServerFactory
 
 from dynamo.http.admission_queue import AdmissionQueue
@@ -66,7 +67,7 @@ class Site(Port, ServerFactory):
 
 def site(
     *apps: ApiRoutes,
-    reactor: Any,
+    reactor: IReactorTime,
     gate: Gate | None = None,
     queue: AdmissionQueue | None = None,
     budget: MemoryBudget | None = None,

@@ -29,6 +29,7 @@ from dynamo.kernel.storage.disk.files import make_private_directory
 from dynamo.node.node import Node
 from dynamo.runtime.cpu_times import read_cpu_times
 from dynamo.runtime.folder import DiskFolder
+from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.process_limits import OPEN_FILES, raise_open_files
 from dynamo.runtime.worker_threads import Executor, run_inline
@@ -39,7 +40,7 @@ __all__ = ["Node", "makeNode", "open_data_directory", "raise_open_files"]
 def makeNode(
     config: Config,
     *,
-    reactor: Any,
+    reactor: INodeReactor,
     rng: random.Random,
     wall_clock: Callable[[], float],
     open_disk: OpenDisk | None = None,
@@ -77,7 +78,7 @@ def makeNode(
 
 def open_data_directory(
     config: Config,
-    reactor: Any,
+    reactor: INodeReactor,
     on_damage: Callable[[str], object] = lambda reason: None,
     host: Preparation | None = None,
 ) -> LocalDisk:

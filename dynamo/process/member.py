@@ -29,6 +29,7 @@ from dynamo.process.restart import RESTART_S, Restarter
 from dynamo.process.signals import make_stop_idempotent
 from dynamo.runtime import stalls
 from dynamo.runtime.heap_cleaner import clean_heap_regularly
+from dynamo.runtime.node_reactor import IRealReactor
 from dynamo.runtime.process_limits import return_free_memory
 
 
@@ -73,7 +74,7 @@ def _build_config(start: supervisor_messages.Start) -> Config:
 
 
 def _start_member(
-    start: supervisor_messages.Start, reactor: Any, link: SupervisorLink
+    start: supervisor_messages.Start, reactor: IRealReactor, link: SupervisorLink
 ) -> SupervisedMember:
     try:
         # The cluster's secret may have changed since the supervisor has started.

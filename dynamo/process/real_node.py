@@ -11,9 +11,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from twisted.internet.interfaces import IReactorThreads, IReactorTime
 from twisted.internet.threads import deferToThreadPool
 
 from dynamo.config import Config
+from dynamo.runtime.node_reactor import IRealReactor
 from dynamo.runtime.worker_threads import Executor
 
 if TYPE_CHECKING:
@@ -28,7 +30,7 @@ if sys.platform == "linux":
 
 def make_real_node(
     config: Config,
-    reactor: Any,
+    reactor: IRealReactor,
     on_damage: Callable[[str], object],
     **host_options: Any,
 ) -> Node:
@@ -56,7 +58,9 @@ def make_real_node(
     )
 
 
-def use_monotonic_time(reactor: Any, seconds: Callable[[], float] = time.monotonic) -> None:
+def use_monotonic_time(
+    reactor: IReactorTime, seconds: Callable[[], float] = time.monotonic
+) -> None:
     """Make `reactor` and its timers use a monotonic clock.
 
     Twisted uses the wall clock. If somebody sets that back by an hour, every timer fires an hour
@@ -71,7 +75,7 @@ def use_monotonic_time(reactor: Any, seconds: Callable[[], float] = time.monoton
         call.seconds = seconds
 
 
-def run_in_pool(reactor: Any) -> Executor:
+def run_in_pool(reactor: IReactorThreads) -> Executor:
     """Return a function that runs a long computation in the reactor's thread pool."""
     return partial(deferToThreadPool, reactor, reactor.getThreadPool())
 

@@ -10,7 +10,8 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+
+from twisted.internet.interfaces import IReactorTime
 
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.runtime.repeater import Repeater
@@ -25,7 +26,7 @@ class ServiceManager:
     """Notifies the socket `address` (`NOTIFY_SOCKET`). Does nothing if it is ""."""
 
     def __init__(
-        self, address: str, readiness_problem: Callable[[], Problem | None], clock: Any
+        self, address: str, readiness_problem: Callable[[], Problem | None], clock: IReactorTime
     ) -> None:
         # The names of abstract sockets begin with a NUL, which no environment variable can have.
         self._address = f"\0{address[1:]}" if address.startswith("@") else address

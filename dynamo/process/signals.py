@@ -8,16 +8,17 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Callable
-from typing import Any
 
 from twisted.internet.error import ReactorNotRunning
+from twisted.internet.interfaces import IReactorCore
 
 from dynamo.log import make_logger
+from dynamo.runtime.node_reactor import IRealReactor
 
 log = make_logger()
 
 
-def make_stop_idempotent(reactor: Any, on_repeat: Callable[[], None]) -> None:
+def make_stop_idempotent(reactor: IReactorCore, on_repeat: Callable[[], None]) -> None:
     """Make `reactor.stop` call `on_repeat` if the reactor is stopping already.
 
     Twisted logs a traceback instead. A process gets several reasons to stop at once if somebody
@@ -36,7 +37,7 @@ def make_stop_idempotent(reactor: Any, on_repeat: Callable[[], None]) -> None:
     reactor.stop = stop_once
 
 
-def install_signal_handlers(reactor: Any, reopen: Callable[[], None]) -> None:
+def install_signal_handlers(reactor: IRealReactor, reopen: Callable[[], None]) -> None:
     """Make SIGHUP call `reopen` for the log file, and ignore SIGUSR1, SIGUSR2 and repeated stops.
 
     A SIGHUP from a closed terminal stops the node gracefully, unless it runs under nohup.

@@ -1,11 +1,16 @@
-"""The type of a node's reactor, for static checks."""
+"""Combinations of Twisted's reactor interfaces, for static checks."""
 
 from __future__ import annotations
 
 from twisted.internet.interfaces import (
+    IReactorCore,
+    IReactorFDSet,
     IReactorFromThreads,
     IReactorPluggableNameResolver,
+    IReactorProcess,
+    IReactorSocket,
     IReactorTCP,
+    IReactorThreads,
     IReactorTime,
     IReactorUDP,
 )
@@ -15,3 +20,13 @@ class INodeReactor(
     IReactorTime, IReactorTCP, IReactorUDP, IReactorFromThreads, IReactorPluggableNameResolver
 ):
     """The interfaces that both Twisted's reactor and the simulator's provide."""
+
+
+class IDescriptorReactor(IReactorTime, IReactorFDSet):
+    """A reactor that runs timers and watches file descriptors."""
+
+
+class IRealReactor(
+    INodeReactor, IDescriptorReactor, IReactorCore, IReactorProcess, IReactorSocket, IReactorThreads
+):
+    """Twisted's reactor on a POSIX system."""

@@ -14,6 +14,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from twisted.internet.interfaces import IReactorTime
+
 HEARTBEAT_S = 0.1
 """Heartbeat interval."""
 
@@ -33,7 +35,7 @@ Their coordinators send reminders for this long (`dynamo.kernel.gossip.swim.remi
 class PauseDetector:
     """Detects pauses from a heartbeat timer that fires late. `clock` is the reactor."""
 
-    def __init__(self, clock: Any) -> None:
+    def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
         self._timer: Any = None
         self._heartbeats: tuple[float, float] | None = None

@@ -7,8 +7,8 @@ import re
 import resource
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
+from twisted.internet.interfaces import IReactorFDSet
 from twisted.internet.selectreactor import SelectReactor
 
 from dynamo.log import make_logger
@@ -53,7 +53,7 @@ def raise_open_files() -> int:
     return OPEN_FILES if soft_limit == resource.RLIM_INFINITY else soft_limit
 
 
-def limit_open_files(reactor: Any) -> int:
+def limit_open_files(reactor: IReactorFDSet) -> int:
     """Set the limit on open files to the maximum that the reactor supports, and return it."""
     if not isinstance(reactor, SelectReactor):
         return raise_open_files()

@@ -19,6 +19,7 @@ from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 
 from dynamo.config.first_start import Preparation
 from dynamo.config.schema import ConfigError
@@ -65,7 +66,7 @@ class AccessSetup:
     preparation: Preparation
     keys: AccessKeys
     view: Membership
-    clock: Any
+    clock: IReactorTime
     requires_keys: bool
 
     in_thread: Executor = run_inline

@@ -32,6 +32,7 @@ from dynamo.features.multicore.supervisor_messages import OwnDisk, ProcessStatus
 from dynamo.kernel.hosts import member_name
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.log import FaultLog, make_logger
+from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.worker_threads import Executor
 
 POLL_S = 1.0
@@ -65,7 +66,7 @@ class DiskRoster(Roster):
         config: Config,
         disk_list: DiskList,
         probes: Mapping[str, DiskProbe],
-        reactor: Any,
+        reactor: INodeReactor,
         in_thread: Executor,
     ) -> None:
         super().__init__(config)

@@ -11,6 +11,7 @@ from typing import Any
 
 import attrs
 from twisted.internet.error import ProcessExitedAlready
+from twisted.internet.interfaces import IReactorProcess
 from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
 
@@ -57,7 +58,7 @@ class WorkerProcess(ProcessProtocol):
     _process: Any = None
     _accepts_commands: bool = True
 
-    def spawn(self, reactor: Any, handles: Iterable[int]) -> None:
+    def spawn(self, reactor: IReactorProcess, handles: Iterable[int]) -> None:
         """Spawn the worker with these inherited descriptors. It then waits for `Start`."""
         package_root = os.path.dirname(os.path.dirname(os.path.abspath(dynamo.__file__)))
         path = sys.path if package_root in sys.path else [package_root, *sys.path]

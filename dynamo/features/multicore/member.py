@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol
+from typing import Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.internet.error import CannotListenError
@@ -36,6 +36,7 @@ from dynamo.kernel.storage.records import set_aside
 from dynamo.kernel.storage.records.record_reader import RecordReader
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.ops.problems.self_check import SelfCheck
+from dynamo.runtime.node_reactor import IRealReactor
 from dynamo.runtime.repeater import Repeater
 
 POLL_S = 0.1
@@ -75,7 +76,7 @@ class SupervisedMember:
     """Connects a node to the supervisor. `link` may already hold part of the next command."""
 
     def __init__(
-        self, node: SupervisedNode, start: Start, reactor: Any, link: SupervisorLink
+        self, node: SupervisedNode, start: Start, reactor: IRealReactor, link: SupervisorLink
     ) -> None:
         self._node = node
         self._config = node.config

@@ -13,6 +13,7 @@ from typing import Any
 import attrs
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
 from twisted.internet.error import CannotListenError
+from twisted.internet.interfaces import IReactorSocket
 
 from dynamo.config import Address, Config
 from dynamo.config.machine_check import is_free
@@ -91,7 +92,7 @@ class LanePorts:
 def listen_on_lanes(
     handles: Handles,
     lanes: Iterable[int],
-    reactor: Any,
+    reactor: IReactorSocket,
     address: tuple[str, int],
     factory: Any,
     backlog: int,

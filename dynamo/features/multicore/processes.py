@@ -11,6 +11,7 @@ from math import inf
 from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from dynamo.errors import BadRequest
@@ -38,7 +39,7 @@ fails requests to it."""
 class LocalProcesses(HostProcesses):
     """The processes of this host, addressed by member name."""
 
-    def __init__(self, view: Membership, identity: NodeIdentity, clock: Any) -> None:
+    def __init__(self, view: Membership, identity: NodeIdentity, clock: IReactorTime) -> None:
         super().__init__(view.name)
         self._view = view
         self._identity = identity

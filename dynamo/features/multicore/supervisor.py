@@ -11,7 +11,6 @@ import signal
 from collections.abc import Callable
 from functools import partial
 from itertools import chain
-from typing import Any
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
@@ -27,6 +26,7 @@ from dynamo.features.multicore.child import STALLED_HEARTBEATS, WorkerProcess
 from dynamo.features.multicore.log_relay import LogRelay
 from dynamo.features.multicore.roster import Roster
 from dynamo.ops.problems.rules.snapshot import Problem
+from dynamo.runtime.node_reactor import IRealReactor
 from dynamo.runtime.repeater import Repeater
 from dynamo.runtime.worker_threads import Executor
 
@@ -63,7 +63,12 @@ class HostSupervisor(Service):
     """The Twisted service that supervises a host's workers. `in_thread` runs blocking calls."""
 
     def __init__(
-        self, host: Preparation, roster: Roster, reactor: Any, relay: LogRelay, in_thread: Executor
+        self,
+        host: Preparation,
+        roster: Roster,
+        reactor: IRealReactor,
+        relay: LogRelay,
+        in_thread: Executor,
     ) -> None:
         self._host = host
         self._node = host.config.node

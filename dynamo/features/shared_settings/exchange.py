@@ -10,6 +10,7 @@ from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IReactorTime
 
 from dynamo.features.shared_settings.messages import SettingsRead, SettingsReport
 from dynamo.features.shared_settings.reports import SettingsReporter
@@ -46,7 +47,7 @@ class SettingsExchange:
 
     reporter: SettingsReporter
     view: Membership
-    clock: Any
+    clock: IReactorTime
 
     watchers: list[Callable[[], None]] = attrs.field(factory=list)
     """Called after reports have arrived."""

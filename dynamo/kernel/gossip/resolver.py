@@ -8,10 +8,11 @@ from math import inf
 from typing import Any
 
 import attrs
-from twisted.internet.interfaces import IResolutionReceiver
+from twisted.internet.interfaces import IReactorPluggableNameResolver, IResolutionReceiver
 from zope.interface import implementer
 
 from dynamo.bounds import BoundedMap
+from dynamo.runtime.node_reactor import INodeReactor
 
 TTL_S = 30.0
 """TTL of a successful lookup."""
@@ -58,7 +59,10 @@ class _AddressCollector:
 
 
 def resolve_host(
-    reactor: Any, host: str, port: int, on_complete: Callable[[list[str]], None]
+    reactor: IReactorPluggableNameResolver,
+    host: str,
+    port: int,
+    on_complete: Callable[[list[str]], None],
 ) -> None:
     """Call `on_complete` with a host's IPv4 and IPv6 addresses, or none if the lookup fails."""
     try:
@@ -83,7 +87,7 @@ class Resolver:
     `clock` is the reactor.
     """
 
-    def __init__(self, clock: Any) -> None:
+    def __init__(self, clock: INodeReactor) -> None:
         self._clock = clock
         self.own_ip = "0.0.0.0"
         """The IP address of the socket that sends the datagrams."""

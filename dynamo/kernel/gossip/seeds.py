@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, Protocol
+from typing import Protocol
 
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.gossip.resolver import RETRY_S, TTL_S, HostPort, format_address, resolve_host
 from dynamo.runtime.local_addresses import is_local_address
+from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.repeater import Repeater
 
 ADDRESSES_MAX = 256
@@ -37,7 +38,7 @@ class Seeds:
     def __init__(
         self,
         configured: Iterable[HostPort],
-        clock: Any,
+        clock: INodeReactor,
         listener: SeedListener,
         listen_address: HostPort = ("", 0),
         is_local: Callable[[str], bool] = is_local_address,

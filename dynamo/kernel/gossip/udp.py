@@ -16,7 +16,7 @@ from typing import Any, Protocol
 
 import msgspec
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.protocol import DatagramProtocol
 from twisted.internet.udp import Port
 from twisted.python.failure import Failure
@@ -98,7 +98,9 @@ class GossipProtocol(DatagramProtocol):
 
     noisy = False
 
-    def __init__(self, swim: SwimMachine, codec: GossipCodec, clock: Any, host: GossipHost) -> None:
+    def __init__(
+        self, swim: SwimMachine, codec: GossipCodec, clock: IReactorTime, host: GossipHost
+    ) -> None:
         self.swim = swim
         self._codec = codec
         self._clock = clock

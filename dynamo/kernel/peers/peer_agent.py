@@ -40,6 +40,7 @@ from dynamo.errors import PeerProtocolError
 from dynamo.http.tls import TlsTransport, unwrap_tls
 from dynamo.kernel.peers.member_tls import dial_member
 from dynamo.runtime.direct_write import DirectWriter
+from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.stalls import timed
 
 SCHEME = b"http://"
@@ -273,7 +274,7 @@ class _ConnectionFactory(Factory):
 class PeerAgent:
     """A node's connection pool for all peers. Requests to a `secured_address` use `tls`."""
 
-    def __init__(self, reactor: Any, tls: IOpenSSLContextFactory | None = None) -> None:
+    def __init__(self, reactor: INodeReactor, tls: IOpenSSLContextFactory | None = None) -> None:
         self._reactor = reactor
         self._tls = tls
         self._peers: dict[bytes, _Peer] = {}

@@ -16,6 +16,7 @@ from dynamo.kernel.peers.batch_queue import BatchQueue
 from dynamo.kernel.peers.message_table import MessageTable
 from dynamo.kernel.peers.peer_agent import ANY_MEMBER, PEERS_MAX, SCHEME, InMemoryBody, PeerAgent
 from dynamo.kernel.wire.request_signing import Signer
+from dynamo.runtime.node_reactor import INodeReactor
 
 
 class EmptyCookieJar(IndexableCookieJar):
@@ -66,7 +67,7 @@ def peer_url(address: str, path: str) -> EncodedURL:
 
 
 def peer_client(
-    reactor: Any, tls: IOpenSSLContextFactory | None = None
+    reactor: INodeReactor, tls: IOpenSSLContextFactory | None = None
 ) -> tuple[HTTPClient, PeerAgent]:
     """Return the treq client for peer requests and its agent, which the caller must close."""
     agent = PeerAgent(reactor, tls)
@@ -82,7 +83,7 @@ class PeerClient:
     """The HTTP client, settings and state shared by all of a node's `RemoteReplica`s."""
 
     http: HTTPClient
-    reactor: Any
+    reactor: INodeReactor
     wall_clock: Callable[[], float]
     signer: Signer
     messages: MessageTable

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
-from typing import Any
 
 import msgspec
+from twisted.internet.interfaces import IReactorTime
 
 from dynamo.http.errors import JSON, HttpResponse
 from dynamo.http.request import Request
@@ -51,7 +51,7 @@ class RingOverviewApi:
 
     app = ApiRoutes()
 
-    def __init__(self, view: ClusterView, clock: Any) -> None:
+    def __init__(self, view: ClusterView, clock: IReactorTime) -> None:
         self._view = view
         self._page = SharedPage(clock, self._build_overview)
         self._cached_response = ("", b"")

@@ -12,6 +12,7 @@ from typing import Any
 
 import attrs
 import msgspec
+from twisted.internet.interfaces import IReactorTime
 
 from dynamo.kernel.hosts import host_of, members_by_host
 from dynamo.kernel.interfaces import MemberStatus
@@ -41,7 +42,7 @@ class ClusterWatch:
     receive_notices: Callable[[Iterable[NodeInfo]], None]
     """Adds the events that members report about themselves to the log."""
 
-    clock: Any
+    clock: IReactorTime
     _members: dict[str, MemberStatus] = attrs.field(factory=dict)
     """The last published status of each member, excluding its constantly changing last-heard
     age."""

@@ -14,6 +14,7 @@ from typing import Any
 import attrs
 import msgspec
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import AccessDenied, NotReady, Unavailable
 from dynamo.http.request import Request
@@ -80,7 +81,7 @@ class EventStreams:
     """
 
     def __init__(
-        self, log: EventLog, poll: Callable[[], None], clock: Any, boot: str, greeting: Any
+        self, log: EventLog, poll: Callable[[], None], clock: IReactorTime, boot: str, greeting: Any
     ) -> None:
         self._log = log
         self._poll = poll

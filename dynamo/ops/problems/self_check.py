@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Protocol
+from typing import Protocol
 
 import attrs
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import format_process, host_of, index_of
@@ -81,7 +82,7 @@ class SelfCheck:
     """True once all of this host's ring members have been up at the same time."""
 
     view: Membership = attrs.field(init=False)
-    clock: Any = attrs.field(init=False)
+    clock: IReactorTime = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.view = self.kernel.cluster.view

@@ -13,7 +13,7 @@ from weakref import WeakKeyDictionary
 import attrs
 from treq.client import HTTPClient
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IProtocolFactory, IStreamClientEndpoint
+from twisted.internet.interfaces import IProtocolFactory, IReactorTime, IStreamClientEndpoint
 from twisted.web.client import URI, Agent, HTTPConnectionPool, ProxyAgent
 from twisted.web.http_headers import Headers, InvalidHeaderName
 from twisted.web.iweb import IAgent, IAgentEndpointFactory, IBodyProducer, IResponse
@@ -32,6 +32,7 @@ from dynamo.features.deliveries.http_client.tls import TlsCreator
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.proxies import find_proxy
 from dynamo.http.browser_guard import DELIVERY_HEADER
+from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.text.urls import TargetUrl, parse_url
 
 RESPONSE_BYTES_MAX = 64 * 1024
@@ -53,7 +54,10 @@ class HttpClients:
     """Creates a node's outbound clients, which must not connect to `own_ports`."""
 
     def __init__(
-        self, reactor: Any, own_ports: Iterable[tuple[str, int]], proxies: Proxies = _NO_PROXIES
+        self,
+        reactor: INodeReactor,
+        own_ports: Iterable[tuple[str, int]],
+        proxies: Proxies = _NO_PROXIES,
     ) -> None:
         self.reactor = reactor
         self.proxies = proxies
@@ -262,7 +266,7 @@ class _Pool(HTTPConnectionPool):
     cachedConnectionTimeout = IDLE_TIMEOUT_S
     retryAutomatically = False
 
-    def __init__(self, reactor: Any) -> None:
+    def __init__(self, reactor: IReactorTime) -> None:
         super().__init__(reactor)
         self.exchanges: dict[LimitedRequest, None] = {}
 

@@ -23,6 +23,7 @@ from zope.interface import implementer
 
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.addresses import IpAddress, can_reach, read_ip
+from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.text.urls import TargetUrl
 
 CONNECT_TIMEOUT_S = 5.0
@@ -38,7 +39,7 @@ ADDRESSES_MAX = 4
 class TcpConnector:
     """Opens outbound TCP connections to any address except `own_ports`."""
 
-    def __init__(self, reactor: Any, own_ports: Iterable[tuple[str, int]]) -> None:
+    def __init__(self, reactor: INodeReactor, own_ports: Iterable[tuple[str, int]]) -> None:
         self._reactor = reactor
         self._own_ports = own_ports
         self._lookups: dict[str, _DnsLookup] = {}

@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Callable
-from typing import Any
 
 from twisted.internet.interfaces import IDelayedCall, IWriteDescriptor
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from dynamo.http.response_channel import has_ended
+from dynamo.runtime.node_reactor import IDescriptorReactor
 
 TIMEOUT_S = 0.1
 """How long the send buffer may stay full before a client counts as slow."""
@@ -21,7 +21,7 @@ TIMEOUT_S = 0.1
 class ClientSocket:
     """Wraps a non-blocking socket descriptor. The caller must `close` it."""
 
-    def __init__(self, handle: int, reactor: Any) -> None:
+    def __init__(self, handle: int, reactor: IDescriptorReactor) -> None:
         self._handle = handle
         self._reactor = reactor
         self._is_broken = self._has_waited = False

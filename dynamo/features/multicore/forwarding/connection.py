@@ -24,6 +24,7 @@ from zope.interface import implementer
 
 from dynamo.http.request_head import RequestHead
 from dynamo.runtime.memory_budget import MemoryBudget
+from dynamo.runtime.node_reactor import IDescriptorReactor
 from dynamo.runtime.stalls import timed
 
 IN_FLIGHT_MAX = 250
@@ -133,7 +134,7 @@ class WorkerConnection:
     def __init__(
         self,
         sock: socket.socket,
-        reactor: Any,
+        reactor: IDescriptorReactor,
         budget: MemoryBudget,
         receive: Callable[[list[Any]], None],
         on_lost: Callable[[], None],

@@ -24,6 +24,7 @@ from dynamo.http.request_body import BufferedBody
 from dynamo.http.response_channel import FRESH_S
 from dynamo.http.site import Site
 from dynamo.kernel.hosts import PROCESSES_MAX
+from dynamo.runtime.node_reactor import IDescriptorReactor
 
 
 class ForwardedChannel:
@@ -221,7 +222,7 @@ def _cancel_request(request: Request) -> None:
 class RequestReceiver:
     """The Unix socket listener for requests forwarded by other processes of this host."""
 
-    def __init__(self, address: str, sites: Sequence[Site], reactor: Any) -> None:
+    def __init__(self, address: str, sites: Sequence[Site], reactor: IDescriptorReactor) -> None:
         self._sites = sites
         self._reactor = reactor
         self._origins: list[ForwarderConnection] = []

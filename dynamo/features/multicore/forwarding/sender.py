@@ -22,6 +22,7 @@ from dynamo.http.site import Site
 from dynamo.kernel.hosts import index_of
 from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.runtime.memory_budget import MemoryBudget
+from dynamo.runtime.node_reactor import IDescriptorReactor
 
 OVERDUE_S = 0.5
 """Response delay after which a process is suspected to hang, and gets no more requests."""
@@ -62,7 +63,11 @@ class ForwardingClient:
     """A forwarding client for another local process. `may_be_up()` is its gossip liveness."""
 
     def __init__(
-        self, address: str, reactor: Any, budget: MemoryBudget, may_be_up: Callable[[], bool]
+        self,
+        address: str,
+        reactor: IDescriptorReactor,
+        budget: MemoryBudget,
+        may_be_up: Callable[[], bool],
     ) -> None:
         self._may_be_up = may_be_up
         self._address = address
@@ -286,7 +291,12 @@ class RequestSender:
     any."""
 
     def __init__(
-        self, sites: Sequence[Site], s3: Site | None, finder: OwnerFinder, token: str, reactor: Any
+        self,
+        sites: Sequence[Site],
+        s3: Site | None,
+        finder: OwnerFinder,
+        token: str,
+        reactor: IDescriptorReactor,
     ) -> None:
         self._sites = sites
         self._s3 = s3

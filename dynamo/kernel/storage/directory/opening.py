@@ -12,7 +12,6 @@ from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any
 
 import attrs
 
@@ -38,6 +37,7 @@ from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
 from dynamo.kernel.storage.state.node_state import ACTOR, CLUSTER, IDENTITY, MEMBERS_KEY
 from dynamo.kernel.storage.state.store_format import check_format, highest_format
 from dynamo.log import make_logger
+from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.paths import exists, has_entries, lexists
 
 STORE_ID_KEY = b"store"
@@ -65,7 +65,7 @@ def request_integrity_check(data_dir: Path) -> None:
 
 def open_directory(
     config: Settings,
-    reactor: Any,
+    reactor: INodeReactor,
     on_damage: Callable[[str], object] = lambda reason: None,
     *,
     has_only_replicas: bool = False,

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, gatherResults
@@ -28,6 +28,7 @@ from dynamo.kernel.storage.disk.quarantine import find_quarantined_data
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.disk.warm_chunks import WarmChunks
 from dynamo.kernel.wire.node_info import DiskSpace
+from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.paths import is_dir
 from dynamo.runtime.worker_threads import Executor, WorkerThreads
 
@@ -99,7 +100,7 @@ class LocalDisk:
     def __init__(
         self,
         data_dir: str | os.PathLike[str],
-        reactor: Any,
+        reactor: INodeReactor,
         on_damage: Callable[[str], object] = lambda reason: None,
     ) -> None:
         self._data_dir = os.fspath(data_dir)
