@@ -48,10 +48,11 @@ from dynamo.kernel.coordinator.requests import Attempt
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import ADMIN
 from dynamo.kernel.wire.protocol import (
-    DEDUPLICATED_RETRIES,
+    GLOBAL_GRANTS,
     IDENTITY_POLICIES,
-    RELEASE_0_6,
-    RELEASE_0_7,
+    KEY_OVERLAPS,
+    POLICY_GRAMMAR_0_6,
+    POLICY_GRAMMAR_0_7,
 )
 from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
 
@@ -169,7 +170,9 @@ class AccessKeys:
         """
         new_key = NewKey(key_id, self.choose_secret(secret))
         if old_until_ms:
-            self.require_release_0_4("Key rotation with an overlap")
+            self.buckets.require_version(
+                KEY_OVERLAPS, "Key rotation with an overlap needs release 0.4"
+            )
         is_proposed = False
 
         def edit(key: StoredKey) -> StoredKey:
@@ -198,9 +201,9 @@ class AccessKeys:
             documents = validate_policy(policy)
             self.require_policies()
             if any(document.needs_release_0_6 for document in documents):
-                self.buckets.require_version(RELEASE_0_6, "This policy needs release 0.6")
+                self.buckets.require_version(POLICY_GRAMMAR_0_6, "This policy needs release 0.6")
             if any(document.needs_release_0_7 for document in documents):
-                self.buckets.require_version(RELEASE_0_7, "This policy needs release 0.7")
+                self.buckets.require_version(POLICY_GRAMMAR_0_7, "This policy needs release 0.7")
         await self.change(key_id, lambda key: msgspec.structs.replace(key, policy=policy))
 
     async def change(self, key_id: str, edit: Callable[[StoredKey], StoredKey]) -> None:
@@ -217,10 +220,6 @@ class AccessKeys:
     def require_policies(self) -> None:
         """Raise `UnsupportedFeature` unless all members support identity policies."""
         self.buckets.require_version(IDENTITY_POLICIES, "Identity policies need release 0.5")
-
-    def require_release_0_4(self, feature: str) -> None:
-        """Raise `UnsupportedFeature` for `feature` unless all members run 0.4 or later."""
-        self.buckets.require_version(DEDUPLICATED_RETRIES, f"{feature} needs release 0.4")
 
     def _new_id(self) -> str:
         return KEY_ID_PREFIX + base64.b32encode(self.random_bytes(ID_CHARS)).decode()[:ID_CHARS]
@@ -310,7 +309,7 @@ class AccessKeys:
         if len(right.entry_name.encode()) > NAME_BYTES_MAX:
             raise BadRequest("bad_parameter", "The prefix and the key ID are too long together.")
         if right.bucket_id == ALL_BUCKETS:
-            self.require_release_0_4("A grant for all buckets")
+            self.buckets.require_version(GLOBAL_GRANTS, "A grant for all buckets needs release 0.4")
         is_new = not self.buckets.table.get(right.entry_name).exists
         if (
             is_new

@@ -36,6 +36,7 @@ from dynamo.kernel.model.names import (
     encode_key,
     encode_segment,
 )
+from dynamo.kernel.wire.protocol import ADMIN_TOKEN_ROTATION
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import (
     IDEMPOTENCY_HEADER,
@@ -324,7 +325,9 @@ class KeysApi:
         """Replace the admin token. A token set in a node's configuration stays valid there."""
         access_of(request).require_permanent("replace it")
         params = await read_json(request, _NewToken)
-        self._keys.require_release_0_4("Replacing the admin token through the API")
+        self._keys.buckets.require_version(
+            ADMIN_TOKEN_ROTATION, "Replacing the admin token through the API needs release 0.4"
+        )
         await self._keys.set_admin_token(params.token)
         await deliver_token(self._coordinator.view, self._coordinator.bodies.clock, params.token)
         return HttpResponse(204, [])

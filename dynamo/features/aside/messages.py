@@ -6,7 +6,7 @@ import msgspec
 
 from dynamo.kernel.storage.records.set_aside import SetAsideFile
 from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import RELEASE_0_7
+from dynamo.kernel.wire.protocol import ASIDE_RECORDS
 
 ASIDES = Lane(2)
 
@@ -53,7 +53,7 @@ class AsideList(PeerRequest[AsideListReply], frozen=True, tag=211):
     """Ask for the files from the id `start` on."""
 
     lane = ASIDES
-    since = RELEASE_0_7
+    since = ASIDE_RECORDS
 
     start: bytes
 
@@ -66,7 +66,7 @@ class AsideRead(PeerRequest[AsideReadReply], frozen=True, tag=212):
     """Ask for a file with its inline body or chunk list."""
 
     lane = ASIDES
-    since = RELEASE_0_7
+    since = ASIDE_RECORDS
 
     id: bytes
 
@@ -80,7 +80,7 @@ class AsideDiscard(PeerRequest[AsideDiscardReply], frozen=True, tag=213):
     """Ask to delete files for about a second, unless one was added since the listing `stamp`."""
 
     lane = ASIDES
-    since = RELEASE_0_7
+    since = ASIDE_RECORDS
 
     stamp: str
 

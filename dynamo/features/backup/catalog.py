@@ -56,7 +56,7 @@ from dynamo.kernel.model.formats.entries import (
     bucket_id_of_permission,
 )
 from dynamo.kernel.model.names import check_bucket
-from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES
+from dynamo.kernel.wire.protocol import BACKUP_RESTORES
 
 LOCAL_ENTRIES = (ADMIN, FIRST_KEY_ENTRY, SEALING, SECRET_CHANGE)
 """Name prefixes of cluster-specific entries in the bucket table, which are not backed up."""
@@ -141,9 +141,7 @@ class ClusterCatalog:
     def require_restore_support(self) -> None:
         """Raise unless this node has joined and all members run release 0.4 or later."""
         self.coordinator.replicas.require_joined()
-        self.coordinator.buckets.require_version(
-            DEDUPLICATED_RETRIES, "A restore needs release 0.4"
-        )
+        self.coordinator.buckets.require_version(BACKUP_RESTORES, "A restore needs release 0.4")
 
     async def restore_entries(self, request: EntriesToRestore) -> list[Outcome]:
         """Add cluster encryption keys and missing entries, and apply permission changes."""

@@ -56,7 +56,7 @@ from dynamo.kernel.model.record import (
     make_draft,
 )
 from dynamo.kernel.quorum.counting import majority
-from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, HOSTS_AND_FEEDS
+from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, LONG_WRITE_HISTORY
 
 RETRY_WINDOW_MS = 60_000
 """Assumed maximum time between a client's first attempt and its retry."""
@@ -212,7 +212,7 @@ class ConditionalWriter:
 
     def _write_id_limit(self) -> int:
         """Return how many overwritten write ids per file all members retain for deduplication."""
-        is_upgraded = self.replicas.view.protocol.all_support(HOSTS_AND_FEEDS)
+        is_upgraded = self.replicas.view.protocol.all_support(LONG_WRITE_HISTORY)
         return REPLACED_IF_DECIDED_MAX if is_upgraded else REPLACED_MAX
 
     async def _evaluate_condition(self, pending: _PendingWrite, round_: PaxosRound) -> WriteResult:

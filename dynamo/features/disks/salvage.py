@@ -47,7 +47,7 @@ from dynamo.kernel.replica.transfer import other_members
 from dynamo.kernel.storage.records import fragment_rows
 from dynamo.kernel.wire.message import AnyRequest, PeerRequest, Reply
 from dynamo.kernel.wire.peer_messages import ChunksDiscard, ChunksReply
-from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
+from dynamo.kernel.wire.protocol import DISK_SALVAGE
 from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.outcomes import gather_in_batches, gather_results
@@ -182,8 +182,8 @@ class DiskSalvage:
             )
         if not view.joined:
             raise NotReady(view.not_joined_reason())
-        if not view.protocol.all_support(REDUNDANCY_REPORTS):
-            older_members = format_names(view.protocol.members_before(REDUNDANCY_REPORTS))
+        if not view.protocol.all_support(DISK_SALVAGE):
+            older_members = format_names(view.protocol.members_before(DISK_SALVAGE))
             raise OperationRefused(
                 "older_members", f"A salvage needs this release on {older_members} too."
             )

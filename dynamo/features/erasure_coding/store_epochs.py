@@ -7,7 +7,7 @@ from collections.abc import Callable
 import attrs
 
 from dynamo.kernel.redundancy.locator import Locator
-from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
+from dynamo.kernel.wire.protocol import STORE_EPOCHS
 from dynamo.kernel.wire.redundancy_messages import InspectFiles
 
 TIMEOUT_S = 1.0
@@ -42,7 +42,7 @@ class StoreEpochs:
             self._members = members
             self._unconfirmed = {name for name, _ in members}
         for name, incarnation in members:
-            if protocol.version_of(name) < REDUNDANCY_REPORTS:
+            if protocol.version_of(name) < STORE_EPOCHS:
                 epochs[name] = str(incarnation)  # Without epochs, any restart may have lost data.
         if names := sorted(self._unconfirmed - epochs.keys()):
             replies = await self.locator.query_members(

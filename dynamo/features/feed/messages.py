@@ -6,7 +6,7 @@ from dynamo.features.feed.rules.page import MemberNews
 from dynamo.features.feed.rules.position import Scope
 from dynamo.features.feed.rules.replica_states import FileCopy
 from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
+from dynamo.kernel.wire.protocol import CHANGE_FEEDS
 
 FEEDS = Lane(2)
 
@@ -19,7 +19,7 @@ class FeedRead(PeerRequest[FeedReadReply], frozen=True, tag=70):
     """Read the next entries of a member's change log, creating the log if necessary."""
 
     lane = FEEDS
-    since = HOSTS_AND_FEEDS
+    since = CHANGE_FEEDS
 
     bucket_id: bytes
     scope: Scope
@@ -43,7 +43,7 @@ class FeedLook(PeerRequest[FeedLookReply], frozen=True, tag=71):
     """Read a member's replicas of some files, without content."""
 
     lane = FEEDS
-    since = HOSTS_AND_FEEDS
+    since = CHANGE_FEEDS
     needs_same_ring = True
 
     bucket_id: bytes
@@ -64,7 +64,7 @@ class FeedWake(PeerRequest[FeedWakeReply], frozen=True, tag=72):
     """Notify a long-polling member that the sender's change log has a new entry."""
 
     lane = FEEDS
-    since = HOSTS_AND_FEEDS
+    since = CHANGE_FEEDS
 
     bucket_id: bytes
 

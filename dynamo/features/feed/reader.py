@@ -40,7 +40,7 @@ from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.replica.fan_out import gather_replies
 from dynamo.kernel.replica.read_dependencies import may_be_up
-from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
+from dynamo.kernel.wire.protocol import CHANGE_FEEDS
 from dynamo.runtime.locks import Semaphore
 from dynamo.text.phrases import format_time
 
@@ -143,8 +143,8 @@ class FeedReader:
         if until_ms >= now_ms + self.keep_ms:
             return bucket
         protocol = coordinator.view.protocol
-        if not until_ms and not protocol.all_support(HOSTS_AND_FEEDS):
-            outdated_hosts = ", ".join(hosts_of(protocol.members_before(HOSTS_AND_FEEDS)))
+        if not until_ms and not protocol.all_support(CHANGE_FEEDS):
+            outdated_hosts = ", ".join(hosts_of(protocol.members_before(CHANGE_FEEDS)))
             raise UnsupportedFeature(
                 f"A feed needs release 0.3 or later on all nodes. Upgrade {outdated_hosts}."
             )

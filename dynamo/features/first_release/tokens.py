@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dynamo.features.first_release.members import first_release_members
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.wire.context_token import ContextTokens, SigningScheme
-from dynamo.kernel.wire.protocol import RESERVED_DOTS
+from dynamo.kernel.wire.protocol import RELEASE_0_1
 
 UNSIGNED_FORMAT = 1
 """The first byte of an unsigned token."""
@@ -40,5 +40,5 @@ class CompatibleTokens(ContextTokens):
         if not layout.key or not protocol.has_had_first_release:
             return [layout.shared_key]
         births = [b"%d" % birth for birth in (layout.birth, *layout.former_births)]
-        is_first = RESERVED_DOTS not in protocol.met
+        is_first = RELEASE_0_1 not in protocol.met
         return [*births, layout.key] if is_first else [layout.key, *births]

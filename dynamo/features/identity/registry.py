@@ -25,7 +25,7 @@ from dynamo.features.identity.rules.trust import (
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX
-from dynamo.kernel.wire.protocol import RELEASE_0_6, RELEASE_0_7
+from dynamo.kernel.wire.protocol import ISSUER_OPTIONS, ISSUERS
 from dynamo.text.keys import is_key_id
 
 ISSUERS_MAX = 100
@@ -99,7 +99,7 @@ class IssuerRegistry:
         return tuple(map(self._buckets.table.get, names))
 
     def require_support(self) -> None:
-        self._buckets.require_version(RELEASE_0_6, "Issuers need release 0.6")
+        self._buckets.require_version(ISSUERS, "Issuers need release 0.6")
 
     async def store_issuer(self, name: str, issuer: Issuer) -> Issuer:
         """Add an issuer, or replace its settings and keep its rules. Raises `OperationRefused`."""
@@ -116,7 +116,7 @@ class IssuerRegistry:
 
         if issuer.needs_release_0_7:
             message = "An internal URL or a limit for sessions needs release 0.7"
-            self._buckets.require_version(RELEASE_0_7, message)
+            self._buckets.require_version(ISSUER_OPTIONS, message)
         if name not in self.issuers and len(self.issuers) >= ISSUERS_MAX:
             raise OperationRefused(
                 "too_many_issuers", f"There are {ISSUERS_MAX} issuers. Remove one first."

@@ -28,7 +28,7 @@ from dynamo.features.identity.rules.sts_requests import DURATION_S, DURATION_S_M
 from dynamo.features.identity.rules.trust import ISSUER_PREFIX
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import ADMIN
-from dynamo.kernel.wire.protocol import RELEASE_0_6, RELEASE_0_7
+from dynamo.kernel.wire.protocol import POLICY_GRAMMAR_0_7, TEMPORARY_CREDENTIALS
 from dynamo.text.keys import SESSION_ID_PREFIX
 from dynamo.text.timestamps import timestamp
 
@@ -76,7 +76,9 @@ class SessionManager:
 
     def require_support(self) -> None:
         """Raise `UnsupportedFeature` while a member would reject temporary credentials."""
-        self._keys.buckets.require_version(RELEASE_0_6, "Temporary credentials need release 0.6")
+        self._keys.buckets.require_version(
+            TEMPORARY_CREDENTIALS, "Temporary credentials need release 0.6"
+        )
 
     async def issue(
         self,
@@ -90,7 +92,9 @@ class SessionManager:
         if policy:
             check_policy(policy)
             if parse_session_policy(policy).needs_release_0_7:
-                self._keys.buckets.require_version(RELEASE_0_7, "This policy needs release 0.7")
+                self._keys.buckets.require_version(
+                    POLICY_GRAMMAR_0_7, "This policy needs release 0.7"
+                )
         sealing_key = await self._keys.sealing.ensure_key()
         now = self._credentials.wall_clock()
         current_secret = self._list_parent_secrets(login.key_id, now)[0]

@@ -34,7 +34,7 @@ from dynamo.features.mirrors.rules.problems import describe_conflicts, describe_
 from dynamo.features.mirrors.s3_client.labels import read_label
 from dynamo.features.mirrors.source_bucket import FileToSync, SyncTask
 from dynamo.features.mirrors.sync_to_s3 import FILES_AT_ONCE
-from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES
+from dynamo.kernel.wire.protocol import MIRROR_OFFERS
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.outcomes import gather_in_batches
@@ -183,9 +183,7 @@ class MirrorSender:
         findings = self._findings
         makes_offers = capabilities.greeting is not None
         is_known = findings.foreign_after_ms is not None and findings.makes_offers == makes_offers
-        if is_known or not self.replicator.coordinator.view.protocol.all_support(
-            DEDUPLICATED_RETRIES
-        ):
+        if is_known or not self.replicator.coordinator.view.protocol.all_support(MIRROR_OFFERS):
             return False
         findings.foreign_after_ms = capabilities.now_ms
         findings.makes_offers = makes_offers

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
+from dynamo.kernel.wire.protocol import MULTI_PROCESS_HOSTS
 
 
 class HostAnswer(PeerReply, frozen=True, tag=95):
@@ -15,7 +15,7 @@ class HostQuestion(PeerRequest[HostAnswer], frozen=True, tag=95):
     """A query or command for another process of this host."""
 
     lane = RELAYS
-    since = HOSTS_AND_FEEDS
+    since = MULTI_PROCESS_HOSTS
 
     topic: str
     argument: str = ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import RELEASE_0_6
+from dynamo.kernel.wire.protocol import ROLLBACK_CHECKS
 
 
 class RollbackObstacle(msgspec.Struct, frozen=True):
@@ -32,7 +32,7 @@ class ObstaclesRead(PeerRequest[ObstaclesReply], frozen=True, tag=171):
     """Ask a member what prevents older releases from replacing it."""
 
     lane = RELAYS
-    since = RELEASE_0_6
+    since = ROLLBACK_CHECKS
 
 
 MESSAGES = (ObstaclesRead, ObstaclesReply)

@@ -28,7 +28,7 @@ from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.redundancy.rules.shards import FileState
 from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
-from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS, UNKNOWN
+from dynamo.kernel.wire.protocol import ON_DEMAND_SCRUBS, UNKNOWN
 from dynamo.kernel.wire.redundancy_messages import FileRef
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import read_query
@@ -157,7 +157,7 @@ class ScrubApi:
             raise NoSuchMember(name)
         if not may_be_up(view, name):
             raise OperationRefused("not_alive", f"{name} is down.")
-        if UNKNOWN < view.protocol.version_of(name) < REDUNDANCY_REPORTS:
+        if UNKNOWN < view.protocol.version_of(name) < ON_DEMAND_SCRUBS:
             raise OperationRefused("members_too_old", f"{name} needs release 0.5.0 or later.")
 
 

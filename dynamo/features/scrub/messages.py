@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
+from dynamo.kernel.wire.protocol import ON_DEMAND_SCRUBS
 from dynamo.kernel.wire.redundancy_messages import FileRef
 
 SCRUBS = Lane(2)
@@ -44,7 +44,7 @@ class ScrubSlice(PeerRequest[SliceReply], frozen=True, tag=142):
     """Ask the peer to verify its disk for about a second."""
 
     lane = SCRUBS
-    since = REDUNDANCY_REPORTS
+    since = ON_DEMAND_SCRUBS
 
     cursor: ScrubCursor
     bucket_id: bytes = b""

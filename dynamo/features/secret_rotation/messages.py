@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES, SECRET_DELIVERY
+from dynamo.kernel.wire.protocol import SECRET_DELIVERY, SECRET_ROTATION
 
 
 class SecretsReply(PeerReply, frozen=True, tag=130):
@@ -21,7 +21,7 @@ class SecretsRead(PeerRequest[SecretsReply], frozen=True, tag=130):
     """Query which cluster secrets a member has persisted and applied."""
 
     lane = RELAYS
-    since = DEDUPLICATED_RETRIES
+    since = SECRET_ROTATION
 
 
 class SecretDelivery(PeerRequest[SecretsReply], frozen=True, tag=205):

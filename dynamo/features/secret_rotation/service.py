@@ -35,7 +35,7 @@ from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import SECRET_CHANGE
 from dynamo.kernel.replica.fan_out import query_members
-from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES, SECRET_DELIVERY
+from dynamo.kernel.wire.protocol import SECRET_DELIVERY, SECRET_ROTATION
 from dynamo.log import make_logger
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.runtime.repeater import Repeater
@@ -172,9 +172,7 @@ class SecretRotator:
             raise _rotation_refused(f"{host} is up. Only a node that is down can be excluded.")
 
     def _require_release(self, excluded_hosts: Collection[str]) -> None:
-        version, release = (
-            (SECRET_DELIVERY, "0.5") if excluded_hosts else (DEDUPLICATED_RETRIES, "0.4")
-        )
+        version, release = (SECRET_DELIVERY, "0.5") if excluded_hosts else (SECRET_ROTATION, "0.4")
         if outdated_hosts := sorted(
             {*hosts_of(self._view.protocol.members_before(version))} - {*excluded_hosts}
         ):

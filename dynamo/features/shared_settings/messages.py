@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import RELEASE_0_7
+from dynamo.kernel.wire.protocol import SETTINGS_REPORTS
 
 
 class SettingsReport(PeerReply, frozen=True, tag=180):
@@ -22,7 +22,7 @@ class SettingsRead(PeerRequest[SettingsReport], frozen=True, tag=180):
     """Ask a member for its shared settings."""
 
     lane = RELAYS
-    since = RELEASE_0_7
+    since = SETTINGS_REPORTS
 
     sender: str
     boot: str

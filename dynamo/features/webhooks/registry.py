@@ -15,7 +15,7 @@ from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import WEBHOOK_PREFIX
-from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES
+from dynamo.kernel.wire.protocol import STORED_WEBHOOKS
 
 
 class StoredWebhook(msgspec.Struct, frozen=True, array_like=True):
@@ -96,7 +96,7 @@ class WebhookRegistry:
 
     async def store(self, name: str, registration: AllowedWebhook) -> None:
         """Add a webhook, or replace the one with this name. Raises `UnsupportedFeature`, `QuorumNotMet`."""
-        self.buckets.require_version(DEDUPLICATED_RETRIES, "Stored webhooks need release 0.4")
+        self.buckets.require_version(STORED_WEBHOOKS, "Stored webhooks need release 0.4")
         plaintext = msgspec.json.encode(registration.webhook).decode()
         ciphertext = await self.sealing.seal(WEBHOOK_PREFIX + name, plaintext)
         content = msgspec.msgpack.encode(StoredWebhook(ciphertext, registration.bucket_id))

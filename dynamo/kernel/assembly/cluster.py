@@ -23,7 +23,7 @@ from dynamo.kernel.ring.recovery import RecoveryProgress
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.directory.identity import detect_copied_directory
 from dynamo.kernel.storage.state.protocol_store import ProtocolStore
-from dynamo.kernel.wire.protocol import RESERVED_DOTS, SPEAKS
+from dynamo.kernel.wire.protocol import RELEASE_0_1, SPEAKS
 from dynamo.kernel.wire.request_signing import Signer
 
 PEER_TIMEOUT_S = 1.0
@@ -96,7 +96,7 @@ class ClusterParts:
         storage = self._storage
         oldest, newest = self.speaks
         protocol_range = (
-            oldest if extensions.older_members else max(oldest, RESERVED_DOTS),
+            oldest if extensions.older_members else max(oldest, RELEASE_0_1),
             newest,
         )
         protocol_store = ProtocolStore(storage.engine, storage.committer)

@@ -41,7 +41,7 @@ from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 from dynamo.kernel.wire.peer_messages import Reserve, ReserveReply, StampRead
-from dynamo.kernel.wire.protocol import RELEASE_0_6
+from dynamo.kernel.wire.protocol import NEW_WRITE_CHECKS
 from dynamo.log import make_logger
 from dynamo.runtime.timeline import track_wait
 
@@ -460,7 +460,7 @@ class QuorumWrite:
         if request.attempt is None or request.attempt.is_retry or not self.preference.is_stable:
             return False
         if request.quorum.n > request.quorum.permanent_n or not view.protocol.all_support(
-            RELEASE_0_6
+            NEW_WRITE_CHECKS
         ):
             return False
         reserves_dot = request.draft is not None and self.issuers[0] != view.name

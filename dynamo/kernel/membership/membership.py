@@ -66,7 +66,7 @@ from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.directory.identity import describe_replacement
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.protocol import BUCKET_RANGES, CONDITIONAL_WRITES, RESERVED_DOTS, UNKNOWN
+from dynamo.kernel.wire.protocol import BUCKET_RANGES, REMINDERS, UNKNOWN
 from dynamo.log import make_logger
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.pause_detector import PauseDetector
@@ -187,7 +187,7 @@ class Membership:
     def _after_pause(self, is_long: bool) -> None:
         """Catch up with all members, unless the pause was too short to miss a reminder."""
         # The first two releases send no reminders.
-        if is_long or not self.protocol.all_support(CONDITIONAL_WRITES):
+        if is_long or not self.protocol.all_support(REMINDERS):
             self._stale_at = self._clock.seconds()
             self.handshakes.repeat_all()
 
@@ -348,7 +348,7 @@ class Membership:
 
     def send_reminder(self, name: str) -> Deferred[None]:
         # A member that has just appeared most likely gets the change in a moment.
-        is_older = self.protocol.version_of(name) <= RESERVED_DOTS
+        is_older = self.protocol.version_of(name) < REMINDERS
         is_unsupported = is_older and self.peers.health(name) is not PeerHealth.HANDSHAKING
         return self.gossip.remind(name, is_unsupported=is_unsupported)
 

@@ -21,9 +21,9 @@ from dynamo.kernel.wire.protocol import (
     BALANCED_FRAGMENTS,
     DISK_SIZES,
     EVICTIONS,
-    FORWARDED_WRITES,
-    HOSTS_AND_FEEDS,
-    RESERVED_DOTS,
+    FIRST_RELEASE,
+    MULTI_PROCESS_HOSTS,
+    RELEASE_0_1,
     RETAINED_BUCKETS,
     UNKNOWN,
     decode_version,
@@ -80,14 +80,14 @@ class ProtocolVersions:
             return max(self._stored_minimum, EVICTIONS)
         if layout.balances_fragments:
             return max(self._stored_minimum, BALANCED_FRAGMENTS)
-        process_version = HOSTS_AND_FEEDS if layout.has_secondary_members else UNKNOWN
+        process_version = MULTI_PROCESS_HOSTS if layout.has_secondary_members else UNKNOWN
         return max(self._stored_minimum, DISK_SIZES if layout.has_disks else process_version)
 
     @property
     def speaks(self) -> tuple[int, int]:
         """The protocol range that this node advertises."""
         # Protocol 2 nodes identify as version 1, and must not reject this node as too new.
-        is_hidden = self._required_version <= RESERVED_DOTS
+        is_hidden = self._required_version <= RELEASE_0_1
         return (
             self.release
             if is_hidden
@@ -97,8 +97,8 @@ class ProtocolVersions:
     @property
     def has_first_release(self) -> bool:
         """True if a member runs the first release, also one that is not in the ring yet."""
-        return self.oldest <= FORWARDED_WRITES and any(
-            self.version_of(name) == FORWARDED_WRITES for name in self._members
+        return self.oldest <= FIRST_RELEASE and any(
+            self.version_of(name) == FIRST_RELEASE for name in self._members
         )
 
     @property
@@ -107,7 +107,7 @@ class ProtocolVersions:
         layout = self._layouts.layout
         # That release's layouts have no shared key; upgraded ones use the numeric lineage id.
         has_legacy_key = layout.version > 0 and layout.shared_key.isdigit()
-        return has_legacy_key or FORWARDED_WRITES in self.met
+        return has_legacy_key or FIRST_RELEASE in self.met
 
     def all_support(self, version: int) -> bool:
         """Return True if all ring members support protocol `version`. The result is cached.
@@ -203,17 +203,17 @@ class ProtocolVersions:
         if member_version is not None and member_version.identity == member.identity:
             if member.incarnation < member_version.incarnation:
                 return
-            if newest == UNKNOWN and member_version.newest <= RESERVED_DOTS:
+            if newest == UNKNOWN and member_version.newest <= RELEASE_0_1:
                 return
         self._set_version(member, newest)
 
     async def update_from_hello(self, member: MemberRecord, hello: NodeInfo) -> None:
         """Record the protocol versions in a member's handshake, and adopt its minimum."""
         newest = hello.versions[1]
-        if decode_version(member.meta) == UNKNOWN and newest <= RESERVED_DOTS:
+        if decode_version(member.meta) == UNKNOWN and newest <= RELEASE_0_1:
             self._set_version(member, newest)
         legacy_versions = tuple(
-            sorted({*self.met, *hello.met, newest} & {FORWARDED_WRITES, RESERVED_DOTS})
+            sorted({*self.met, *hello.met, newest} & {FIRST_RELEASE, RELEASE_0_1})
         )
         if legacy_versions != self.met:
             self.met = legacy_versions
@@ -233,10 +233,8 @@ class ProtocolVersions:
     def _likely_version(self) -> int:
         """Guess the protocol of a pre-0.2.0 member before its handshake; only one is in use at a
         time."""
-        is_first = self.has_had_first_release and RESERVED_DOTS not in self.met
-        return (
-            FORWARDED_WRITES if is_first and self._stored_minimum < RESERVED_DOTS else RESERVED_DOTS
-        )
+        is_first = self.has_had_first_release and RELEASE_0_1 not in self.met
+        return FIRST_RELEASE if is_first and self._stored_minimum < RELEASE_0_1 else RELEASE_0_1
 
     def _set_version(self, member: MemberRecord, newest: int) -> None:
         member_version = self._members.get(member.name)

@@ -48,7 +48,7 @@ from dynamo.kernel.wire.message import (
 )
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import CHUNK_LISTS, SCANS, ErrorReply
-from dynamo.kernel.wire.protocol import CHUNK_BATCHES, FORWARDED_WRITES, REDUNDANCY_REPORTS, UNKNOWN
+from dynamo.kernel.wire.protocol import CHUNK_BATCHES, EXACT_CHUNK_ERRORS, FIRST_RELEASE, UNKNOWN
 
 CLIENT_LANES = (READS, WRITES, SCANS, CHUNK_LISTS)
 """Request classes that affect client latency, and are therefore pipelined to distant peers."""
@@ -84,7 +84,7 @@ class RemoteReplica:
     def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         min_version = op.since
         if (
-            min_version > FORWARDED_WRITES
+            min_version > FIRST_RELEASE
             and UNKNOWN < self._protocol.version_of(self.name) < min_version
         ):
             return self._call_older(op)
@@ -233,7 +233,7 @@ class RemoteReplica:
             return MissingChunks((digest,))
         if refusal.error not in (Corrupt.code, StorageFault.code):
             return PeerProtocolError(self.name, f"returned HTTP {code} for a chunk read")
-        is_exact = self._protocol.version_of(self.name) >= REDUNDANCY_REPORTS
+        is_exact = self._protocol.version_of(self.name) >= EXACT_CHUNK_ERRORS
         error_type = Corrupt if refusal.error == Corrupt.code and is_exact else StorageFault
         return error_type(f"{self.name}: {refusal.detail}")
 

@@ -10,7 +10,7 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.layout.paxos import AcceptorState, Ballot
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.message import VOTES, Lane, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
+from dynamo.kernel.wire.protocol import TOMBSTONE_CANDIDATES
 
 TOMBSTONES = Lane(1)
 
@@ -154,7 +154,7 @@ class TombstoneCandidates(PeerRequest[TombstoneCandidatesReply], frozen=True, ta
     """Ask for the tombstones that the peer has queued, to purge them in the sender's round."""
 
     lane = TOMBSTONES
-    since = REDUNDANCY_REPORTS
+    since = TOMBSTONE_CANDIDATES
 
     sender: str
 

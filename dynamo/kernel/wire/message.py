@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Generic, TypeVar, get_args
 import attrs
 import msgspec
 
-from dynamo.kernel.wire.protocol import FORWARDED_WRITES
+from dynamo.kernel.wire.protocol import FIRST_RELEASE
 
 
 @attrs.frozen(eq=False)
@@ -62,7 +62,7 @@ class PeerRequest(PeerMessage, Generic[_Reply_co], frozen=True):
 
     lane: ClassVar[Lane]
 
-    since: ClassVar[int] = FORWARDED_WRITES
+    since: ClassVar[int] = FIRST_RELEASE
     """The version of the protocol that introduced the request. Older members are not sent it."""
 
     is_foreground: ClassVar[bool] = False

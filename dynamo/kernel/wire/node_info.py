@@ -10,7 +10,7 @@ from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
-from dynamo.kernel.wire.protocol import FORWARDED_WRITES, RESERVED_DOTS
+from dynamo.kernel.wire.protocol import FIRST_RELEASE, RELEASE_0_1
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.kernel.wire.standing import Standing, Testimony
 from dynamo.kernel.wire.traffic import TrafficReport
@@ -147,8 +147,8 @@ class NodeInfo(msgspec.Struct, frozen=True):
     def versions(self) -> tuple[int, int]:
         """The protocol range, corrected for the two releases before 0.2.0: both advertise version
         1, but only the second sets `version`."""
-        if self.speaks == (FORWARDED_WRITES, FORWARDED_WRITES) and self.version:
-            return FORWARDED_WRITES, RESERVED_DOTS
+        if self.speaks == (FIRST_RELEASE, FIRST_RELEASE) and self.version:
+            return FIRST_RELEASE, RELEASE_0_1
         return self.speaks
 
 

@@ -18,12 +18,18 @@ from dynamo.kernel.model.size_limits import size_of
 from dynamo.kernel.wire.message import READS, RELAYS, WRITES, Lane, PeerReply, PeerRequest
 from dynamo.kernel.wire.protocol import (
     BRIEF_READS,
+    BUCKET_CLAIMS,
+    BUCKET_FORWARDING,
     BUCKET_RANGES,
-    REDUNDANCY_REPORTS,
-    RELEASE_0_6,
-    RELEASE_0_7,
+    BUCKET_SIZES,
+    DAMAGED_MERGES,
+    DEAD_RANGES,
+    KEPT_CHUNKS,
+    REPEATED_PULLS,
     RESERVED_DOTS,
+    STAMP_READS,
     VERIFIED_CHUNKS,
+    VERIFIED_RECORDS,
 )
 
 SCANS = Lane(2)
@@ -147,7 +153,7 @@ class MergeDamaged(PeerRequest[MergeReply], frozen=True, tag=150):
     """Merge `record` into the peer's replica although the chunks in `lost` exist on no member."""
 
     lane = WRITES
-    since = REDUNDANCY_REPORTS
+    since = DAMAGED_MERGES
     needs_same_ring = is_fenced = True
 
     bucket_id: bytes
@@ -168,7 +174,7 @@ class PullAgain(PeerRequest[PullAgainReply], frozen=True, tag=143):
     """Ask a future owner to repeat its transfer before it reports that it is ready for `layout`."""
 
     lane = READS
-    since = REDUNDANCY_REPORTS
+    since = REPEATED_PULLS
 
     layout: int
 
@@ -230,7 +236,7 @@ class StampRead(PeerRequest[StampReply], frozen=True, tag=17):
     """Request a key's highest timestamp, which a new last-write-wins version must exceed."""
 
     lane = READS
-    since = RESERVED_DOTS
+    since = STAMP_READS
     is_foreground = needs_same_ring = True
 
     bucket_id: bytes
@@ -322,7 +328,7 @@ class FindDeadRange(PeerRequest[DeadRangeReply], frozen=True, tag=170):
     """
 
     lane = SCANS
-    since = RELEASE_0_6
+    since = DEAD_RANGES
     needs_same_ring = True
 
     bucket_id: bytes
@@ -407,7 +413,7 @@ class BucketClaim(PeerRequest[BucketClaimReply], frozen=True, tag=8):
     """
 
     lane = READS
-    since = RESERVED_DOTS
+    since = BUCKET_CLAIMS
 
     name: str
     generation: int
@@ -430,14 +436,14 @@ class BucketSizes(PeerRequest[BucketSizesReply], frozen=True, tag=19):
     """Request the file count and bytes that the peer owns in each bucket."""
 
     lane = READS
-    since = RESERVED_DOTS
+    since = BUCKET_SIZES
 
 
 class BucketForward(PeerRequest[BucketsReply], frozen=True, tag=16):
     """Ask the peer to forward a bucket state to the member `to`, which the sender cannot reach."""
 
     lane = RELAYS
-    since = RESERVED_DOTS
+    since = BUCKET_FORWARDING
 
     to: str
     bucket: Bucket
@@ -485,7 +491,7 @@ class RecordsVerify(PeerRequest[RecordsVerifyReply], frozen=True, tag=21):
     """Ask the peer to read these (bucket id, key) pairs and their bodies from its device."""
 
     lane = READ_BACKS
-    since = RELEASE_0_7
+    since = VERIFIED_RECORDS
     needs_same_ring = True
 
     keys: tuple[tuple[bytes, bytes], ...]
@@ -508,7 +514,7 @@ class ChunksKeep(PeerRequest[ChunksReply], frozen=True, tag=18):
     """
 
     lane = CHUNK_LISTS
-    since = RESERVED_DOTS
+    since = KEPT_CHUNKS
 
     reader: str
     digests: tuple[bytes, ...]

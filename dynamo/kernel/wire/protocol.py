@@ -1,6 +1,8 @@
 """Inter-node protocol versions, and how a node advertises its own.
 
 Each change that an older node would misread gets a new number. CONTRIBUTING.md explains how.
+Guard a feature with the constant named after it. Use a `RELEASE_` constant only to test for the
+release itself.
 """
 
 from __future__ import annotations
@@ -10,76 +12,96 @@ import re
 UNKNOWN = 0
 """Placeholder for a member that has not advertised its protocol version yet."""
 
-FORWARDED_WRITES = 1
-"""The first release's protocol: an owner coordinates each write, and context tokens are
-unsigned."""
+# The first release.
+FIRST_RELEASE = 1
+# An owner coordinates each write, and context tokens are unsigned.
+FORWARDED_WRITES = FIRST_RELEASE
 
-RESERVED_DOTS = 2
-"""The second release: the node that receives a write coordinates it, with a dot reserved by an
-owner, and context tokens are signed. It advertises version 1 (`NodeInfo.versions`)."""
+# Release 0.1.0, which advertises version 1 (`NodeInfo.versions`).
+RELEASE_0_1 = 2
+# The node that receives a write coordinates it, with a dot reserved by an owner.
+RESERVED_DOTS = RELEASE_0_1
+STAMP_READS = RELEASE_0_1  # Reading only the timestamp of a record.
+BUCKET_CLAIMS = RELEASE_0_1  # The request `BucketClaim`.
+BUCKET_FORWARDING = RELEASE_0_1  # The request `BucketForward`.
+BUCKET_SIZES = RELEASE_0_1  # The request `BucketSizes`.
+KEPT_CHUNKS = RELEASE_0_1  # The request `ChunksKeep`.
 
-CONDITIONAL_WRITES = 3
-"""Release 0.2.0: owners run consensus on conditional writes."""
+# Release 0.2.0.
+RELEASE_0_2 = 3
+CONDITIONAL_WRITES = RELEASE_0_2  # Owners run consensus on conditional writes.
+REMINDERS = RELEASE_0_2  # The Reminder datagram.
 
-HOSTS_AND_FEEDS = 4
-"""Release 0.3.0: several members per host, and change feeds."""
+# Release 0.3.0.
+RELEASE_0_3 = 4
+MULTI_PROCESS_HOSTS = RELEASE_0_3  # Several members per host.
+CHANGE_FEEDS = RELEASE_0_3  # Reading the changes of a bucket.
+HOSTS_AND_FEEDS = RELEASE_0_3  # Both of the above.
+DELIVERIES = RELEASE_0_3  # Members share the delivery of changes, and report its progress.
+MIRRORS = RELEASE_0_3  # Mirrors and their remotes.
+LONG_WRITE_HISTORY = RELEASE_0_3  # Records with conditional writes remember more superseded writes.
 
-DEDUPLICATED_RETRIES = 5
-"""Release 0.4.0: replacing one attempt of a retried write supersedes only its duplicates."""
+# Release 0.4.0.
+RELEASE_0_4 = 5
+# Replacing one attempt of a retried write supersedes only its duplicates.
+DEDUPLICATED_RETRIES = RELEASE_0_4
+VERIFIED_CHUNKS = RELEASE_0_4  # Requests to verify chunks.
+BRIEF_READS = RELEASE_0_4  # Range reads of a file's chunk list.
+CHUNK_BATCHES = RELEASE_0_4  # Several chunks in one request.
+AUDITS_AND_TRACES = RELEASE_0_4  # Requests for a member's audit log and request traces.
+DISK_SIZES = RELEASE_0_4  # Dividing a host's partitions by disk capacity.
+CODED_FILES = RELEASE_0_4  # Erasure coding.
+BACKUP_RESTORES = RELEASE_0_4  # Restoring a backup.
+KEY_OVERLAPS = RELEASE_0_4  # The previous secret of a rotated access key stays valid for a while.
+GLOBAL_GRANTS = RELEASE_0_4  # Grants for all buckets.
+ADMIN_TOKEN_ROTATION = RELEASE_0_4  # Replacing the admin token through the API.
+SECRET_ROTATION = RELEASE_0_4  # Replacing the cluster secret.
+# Mirrors record whether they make offers to their remote, and since when.
+MIRROR_OFFERS = RELEASE_0_4
+REMOTE_SESSION_TOKENS = RELEASE_0_4  # Temporary keys for remotes.
+STORED_WEBHOOKS = RELEASE_0_4  # Webhooks that are stored in the cluster.
 
-VERIFIED_CHUNKS = DEDUPLICATED_RETRIES
-"""The protocol version that added requests to verify chunks."""
+# Release 0.5.0.
+RELEASE_0_5 = 6
+REDUNDANCY_REPORTS = RELEASE_0_5  # Inspecting files, and reporting their redundancy.
+ON_DEMAND_SCRUBS = RELEASE_0_5  # Scrubs that an operator starts.
+DISK_SALVAGE = RELEASE_0_5  # Salvaging the data of a disk.
+DAMAGED_MERGES = RELEASE_0_5  # The request `MergeDamaged`.
+REPEATED_PULLS = RELEASE_0_5  # The request `PullAgain`.
+TOMBSTONE_CANDIDATES = RELEASE_0_5  # The request `TombstoneCandidates`.
+EXACT_CHUNK_ERRORS = RELEASE_0_5  # Chunk requests distinguish absence, corruption and read errors.
+STORE_EPOCHS = RELEASE_0_5  # A store's epoch tells whether a restart may have lost data.
+SECRET_DELIVERY = RELEASE_0_5  # Sending a new cluster secret or admin token to a member.
+IDENTITY_POLICIES = RELEASE_0_5  # Policies on access keys.
+# Fragments are freed during ring changes, and nearly full members erasure-code one at a time.
+FULL_CLUSTERS = RELEASE_0_5
+RETAINED_BUCKETS = RELEASE_0_5  # Retaining deleted buckets for undelete.
+BALANCED_FRAGMENTS = RELEASE_0_5  # Balancing erasure-coded fragments across hosts and disks.
 
-BRIEF_READS = DEDUPLICATED_RETRIES
-"""The protocol version that added range reads of a file's chunk list."""
-
-AUDITS_AND_TRACES = DEDUPLICATED_RETRIES
-"""The protocol version that added requests for a member's audit log and request traces."""
-
-DISK_SIZES = DEDUPLICATED_RETRIES
-"""The protocol version that added dividing a host's partitions by disk capacity."""
-
-CODED_FILES = DEDUPLICATED_RETRIES
-"""The protocol version that added erasure coding."""
-
-CHUNK_BATCHES = DEDUPLICATED_RETRIES
-"""The protocol version that added sending several chunks in one request."""
-
-REDUNDANCY_REPORTS = 6
-"""The protocol of release 0.5.0, which added redundancy reports and on-demand scrubs."""
-
-SECRET_DELIVERY = REDUNDANCY_REPORTS
-"""The protocol version that added sending a new cluster secret or admin token to a member."""
-
-IDENTITY_POLICIES = REDUNDANCY_REPORTS
-"""The protocol version that added policies on access keys."""
-
-FULL_CLUSTERS = REDUNDANCY_REPORTS
-"""From this protocol version on, fragments are freed during ring changes, and nearly full members
-erasure-code one at a time."""
-
-RETAINED_BUCKETS = REDUNDANCY_REPORTS
-"""The protocol version that added retaining deleted buckets for undelete."""
-
-BALANCED_FRAGMENTS = REDUNDANCY_REPORTS
-"""The protocol version that added balancing erasure-coded fragments across hosts and disks."""
-
+# Release 0.6.0.
 RELEASE_0_6 = 7
-"""The protocol of release 0.6.0. docs/internals/protocol.md lists its additions."""
+DEAD_RANGES = RELEASE_0_6  # The request `FindDeadRange`.
+# Replies to reservations and timestamp reads can rule out an earlier attempt of a write.
+NEW_WRITE_CHECKS = RELEASE_0_6
+COMPLETION_CLAIMS = RELEASE_0_6  # A node claims a multipart upload before it completes it.
+ROLLBACK_CHECKS = RELEASE_0_6  # Asking a member for its obstacles to a rollback.
+ISSUERS = RELEASE_0_6  # Identity providers and their trust rules.
+TEMPORARY_CREDENTIALS = RELEASE_0_6  # Credentials that expire with a session.
+POLICY_GRAMMAR_0_6 = RELEASE_0_6  # Policies that 0.5.0 cannot parse.
 
+# Release 0.7.0.
 RELEASE_0_7 = 8
-"""The protocol of release 0.7.0."""
+NUMBERED_PURGES = RELEASE_0_7  # Tombstone purges have a generation (`dynamo.kernel.wire.standing`).
+EVICTIONS = RELEASE_0_7  # Removing members that may rejoin (`Layout.evicted`).
+BUCKET_RANGES = RELEASE_0_7  # Comparing bucket tables range by range.
+VERIFIED_RECORDS = RELEASE_0_7  # Requests to verify records.
+ASIDE_RECORDS = RELEASE_0_7  # Listing, reading and discarding data that was set aside.
+SETTINGS_REPORTS = RELEASE_0_7  # Asking a member for its settings.
+LOGOUTS = RELEASE_0_7  # Ending all sessions of a person.
+ISSUER_OPTIONS = RELEASE_0_7  # An issuer's internal URL and limit for sessions.
+POLICY_GRAMMAR_0_7 = RELEASE_0_7  # Policies that 0.6.0 cannot parse.
 
-NUMBERED_PURGES = RELEASE_0_7
-"""The protocol version that gave tombstone purges a generation (`dynamo.kernel.wire.standing`)."""
-
-EVICTIONS = RELEASE_0_7
-"""The protocol version that added removing members that may rejoin (`Layout.evicted`)."""
-
-BUCKET_RANGES = RELEASE_0_7
-"""The protocol version that added comparing bucket tables range by range."""
-
-SPEAKS = (FORWARDED_WRITES, RELEASE_0_7)
+SPEAKS = (FIRST_RELEASE, RELEASE_0_7)
 """The oldest and newest protocol version that this release supports."""
 
 _VERSION_PATTERN = re.compile(rb"v(\d{1,9});")

@@ -46,7 +46,7 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.bucket_limits import check_configuration_size
 from dynamo.kernel.model.formats.entries import ADMIN, bucket_id_of_permission
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.wire.protocol import IDENTITY_POLICIES, RELEASE_0_6
+from dynamo.kernel.wire.protocol import IDENTITY_POLICIES, ISSUERS
 
 _SOURCE_PREFIX = ADMIN + "/restored/"
 
@@ -170,7 +170,7 @@ class PermissionTable:
     def _check_trust(self, entry: EntryState) -> None:
         if entry.is_deleted:
             return
-        self.buckets.require_version(RELEASE_0_6, "Issuers need release 0.6")
+        self.buckets.require_version(ISSUERS, "Issuers need release 0.6")
         try:
             (decode_issuer if entry.name.startswith(ISSUER_PREFIX) else decode_rule)(entry.content)
         except msgspec.MsgspecError as error:

@@ -26,7 +26,7 @@ from dynamo.features.s3.uploads import read_document
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.wire.protocol import RELEASE_0_6, RELEASE_0_7
+from dynamo.kernel.wire.protocol import POLICY_GRAMMAR_0_6, POLICY_GRAMMAR_0_7
 from dynamo.text.decoding import BadText, decode_text
 from dynamo.text.keys import is_session_arn
 
@@ -86,9 +86,13 @@ async def put_policy(store: S3Store, call: S3Call) -> HttpResponse:
             f"Invalid principal in policy: there is no user {unknown_principals[0]!r}.",
         )
     if policy.needs_release_0_6:
-        store.coordinator.buckets.require_version(RELEASE_0_6, "This policy needs release 0.6")
+        store.coordinator.buckets.require_version(
+            POLICY_GRAMMAR_0_6, "This policy needs release 0.6"
+        )
     if policy.needs_release_0_7:
-        store.coordinator.buckets.require_version(RELEASE_0_7, "This policy needs release 0.7")
+        store.coordinator.buckets.require_version(
+            POLICY_GRAMMAR_0_7, "This policy needs release 0.7"
+        )
 
     def edit(properties: BucketProperties) -> dict[str, str]:
         if (

@@ -53,7 +53,7 @@ from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, SYSTEM_ME
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, encode_parts
 from dynamo.kernel.model.formats.upload_names import part_key
 from dynamo.kernel.model.record import Version, make_draft
-from dynamo.kernel.wire.protocol import RELEASE_0_6
+from dynamo.kernel.wire.protocol import COMPLETION_CLAIMS
 from dynamo.rest.parameters import read_attempt
 from dynamo.runtime.outcomes import gather_in_batches, gather_results
 
@@ -258,7 +258,7 @@ async def abort_upload(store: S3Store, call: S3Call) -> HttpResponse:
     if not await run_shielded(outcome.abort()):
         raise no_such_upload()
     # Older nodes complete an upload without a claim, and receipts expire.
-    is_confirmed = is_pending and store.coordinator.view.protocol.all_support(RELEASE_0_6)
+    is_confirmed = is_pending and store.coordinator.view.protocol.all_support(COMPLETION_CLAIMS)
     if not is_confirmed and await _find_completed_object(store, call):
         raise no_such_upload()
     return HttpResponse(204, [])

@@ -23,7 +23,7 @@ from dynamo.kernel.membership.protocol_versions import ProtocolVersions
 from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDisks, members_with_disks
 from dynamo.kernel.ring.layout.layout import NONE, Layout, on_host
 from dynamo.kernel.ring.ring import RingMember
-from dynamo.kernel.wire.protocol import BALANCED_FRAGMENTS, DISK_SIZES, HOSTS_AND_FEEDS
+from dynamo.kernel.wire.protocol import BALANCED_FRAGMENTS, DISK_SIZES, MULTI_PROCESS_HOSTS
 from dynamo.text.phrases import format_names
 
 GATHER_S = 15.0
@@ -54,7 +54,7 @@ class HostMembers:
             version = DISK_SIZES
         else:
             count = self.count
-            version = HOSTS_AND_FEEDS
+            version = MULTI_PROCESS_HOSTS
         allowed_count = 1 if count == 1 or self._older_members(layout, version) else count
         return max(
             [allowed_count, *(1 + index_of(name) for name in layout.members_of(self.me.name))]
@@ -124,7 +124,7 @@ class HostMembers:
             if self._older_members(layout):
                 return []  # Each host proposes its own join.
             primaries = [
-                m for m in primaries if self.protocol.version_of(m.name) >= HOSTS_AND_FEEDS
+                m for m in primaries if self.protocol.version_of(m.name) >= MULTI_PROCESS_HOSTS
             ]
         hosts = [
             self._ready_members(primary, self._process_count(primary.name), layout)
@@ -192,7 +192,7 @@ class HostMembers:
             )
         return ""
 
-    def _older_members(self, layout: Layout, version: int = HOSTS_AND_FEEDS) -> list[str]:
+    def _older_members(self, layout: Layout, version: int = MULTI_PROCESS_HOSTS) -> list[str]:
         """Return the members too old for multi-process or multi-disk hosts; they would misplace
         data."""
         if not layout.version:

@@ -15,7 +15,7 @@ from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.row_codec import Codec
 from dynamo.kernel.storage.state.node_state import INODE_KEY, RELEASE
 from dynamo.kernel.storage.state.store_format import raise_format
-from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, RESERVED_DOTS
+from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, RELEASE_0_1
 
 OLDEST_ROW = b"oldest protocol"
 """The `meta` key for the minimum protocol version, once it has been raised."""
@@ -66,7 +66,7 @@ class ProtocolStore:
             known_versions = KNOWN_VERSIONS.decode(data)
         elif read(RELEASE) in (b"", b"0.1.0") and read(INODE_KEY):
             # Release 0.1.0 has used this store. The first release never wrote the `INODE_KEY` row.
-            known_versions = KnownVersions(met=(RESERVED_DOTS,))
+            known_versions = KnownVersions(met=(RELEASE_0_1,))
         return int.from_bytes(read(OLDEST_ROW)), known_versions
 
     def save_min_version(self, version: int) -> Deferred[None]:
