@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.structs import asdict, replace
 from twisted.application.service import IService, MultiService
@@ -265,7 +265,9 @@ def makeService(options: Options) -> IService:
         # --reactor.
         from twisted.internet import reactor
 
-        service = (_make_host if is_host else _make_node)(config, twistd, reactor)
+        service = (_make_host if is_host else _make_node)(
+            config, twistd, cast(IRealReactor, reactor)
+        )
         _announce_daemon(config, twistd)
         return service
     except ConfigError as error:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from twisted.internet.error import CannotListenError
@@ -27,7 +27,8 @@ async def find_port_problem(reactor: INodeReactor, nodes: Iterable[NodeProcess])
         ):
             if address is None:
                 continue
-            open_port = reactor.listenUDP if udp else reactor.listenTCP
+            # `IReactorUDP` omits the defaults of `listenUDP`.
+            open_port: Callable[..., Any] = reactor.listenUDP if udp else reactor.listenTCP
             listener = DatagramProtocol() if udp else Factory()
             try:
                 await open_port(address.port, listener, interface=address.host).stopListening()

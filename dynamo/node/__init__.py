@@ -13,7 +13,6 @@ import os
 import random
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 from dynamo.config import Config
 from dynamo.config.cores import find_limited_groups

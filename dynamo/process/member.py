@@ -6,7 +6,7 @@ import os
 import sys
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import attrs
 from msgspec.structs import replace
@@ -49,12 +49,13 @@ def run() -> None:
     log_pipe = logging.LogPipe(supervisor_messages.LOG, is_private=start.is_log_private)
     observer = logging.observer(log_pipe, "json", start.host.config.log.level)
     globalLogBeginner.beginLoggingTo([observer], redirectStandardIO=False)
-    from twisted.internet import reactor
+    from twisted.internet import reactor as global_reactor
 
+    reactor = cast(IRealReactor, global_reactor)
     member = _start_member(start, reactor, link)
     for command in early_commands:
         member.handle_command(command)
-    reactor.run()  # type: ignore[attr-defined]
+    reactor.run()
 
 
 def _build_config(start: supervisor_messages.Start) -> Config:

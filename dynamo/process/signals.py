@@ -34,7 +34,7 @@ def make_stop_idempotent(reactor: IReactorCore, on_repeat: Callable[[], None]) -
         except ReactorNotRunning:
             on_repeat()
 
-    reactor.stop = stop_once
+    reactor.stop = stop_once  # type: ignore[method-assign]
 
 
 def install_signal_handlers(reactor: IRealReactor, reopen: Callable[[], None]) -> None:

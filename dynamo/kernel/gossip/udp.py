@@ -16,7 +16,7 @@ from typing import Any, Protocol
 
 import msgspec
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.protocol import DatagramProtocol
 from twisted.internet.udp import Port
 from twisted.python.failure import Failure
@@ -42,6 +42,7 @@ from dynamo.kernel.gossip.swim.messages import KINDS, State
 from dynamo.kernel.gossip.swim.probing import ProbeOutcome
 from dynamo.kernel.gossip.swim.state import NEVER
 from dynamo.log import FaultLog, make_logger
+from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.stalls import timed
 
 PENDING_MAX = 1000
@@ -99,7 +100,7 @@ class GossipProtocol(DatagramProtocol):
     noisy = False
 
     def __init__(
-        self, swim: SwimMachine, codec: GossipCodec, clock: IReactorTime, host: GossipHost
+        self, swim: SwimMachine, codec: GossipCodec, clock: INodeReactor, host: GossipHost
     ) -> None:
         self.swim = swim
         self._codec = codec

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import attrs
-from twisted.internet.interfaces import IReactorTime
 
 from dynamo import __version__
 from dynamo.kernel.gossip.swim.member import SPEAKS_TLS, MemberRecord, Role
@@ -31,6 +30,7 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import encode_version
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.kernel.wire.traffic import TrafficReport
+from dynamo.runtime.node_reactor import INodeReactor
 
 
 @attrs.define(eq=False)
@@ -56,7 +56,7 @@ class NodeIdentity:
     boot: str
     """A random id that changes on every process start."""
 
-    clock: IReactorTime
+    clock: INodeReactor
     wall_clock: Callable[[], float]
 
     metrics: Metrics

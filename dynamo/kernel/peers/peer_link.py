@@ -161,7 +161,7 @@ class PeerLink:
             cookies=NO_COOKIES,
             allow_redirects=False,
             unbuffered=True,
-            reactor=self._clock,
+            reactor=self._clock,  # type: ignore[arg-type]
         )
 
     def _sign(self, method: bytes, path: bytes, request_body: Body) -> Headers:

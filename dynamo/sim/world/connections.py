@@ -24,7 +24,7 @@ class Connector:
     """An outgoing connection attempt, and the connection once established."""
 
     def __init__(self, reactor: SocketOwner, host: str, port: int, factory: Any, timeout: float):
-        self.reactor: Any = reactor
+        self.reactor = reactor
         self._host = host
         self._port = port
         self._factory = factory
@@ -73,8 +73,8 @@ class Connector:
             timer.cancel()
 
     def _dial(self) -> Any:
-        reactor: Any = self.reactor
-        machine: Machine = reactor.machine
+        reactor = self.reactor
+        machine = reactor.machine
         if self._host not in machine.network.machines:
             # No machine has this address, so the packets vanish and the attempt times out.
             return _BlackHoleTransport(self)

@@ -11,6 +11,7 @@ from random import Random
 from typing import Any, Literal, Protocol
 
 import attrs
+from twisted.internet.interfaces import IDelayedCall
 
 from dynamo.sim.world.schedule import Schedule, ScheduledCall
 from dynamo.sim.world.trace import Trace
@@ -168,6 +169,9 @@ class SocketOwner(Protocol):
 
     def call_soon(self, func: Callable[..., Any], *arguments: Any) -> None:
         """Schedule `func` as a socket event in the next reactor iteration."""
+
+    def callLater(self, delay: float, func: Callable[..., Any], /, *arguments: Any) -> IDelayedCall:
+        """See `IReactorTime`."""
 
 
 class Network:

@@ -161,7 +161,7 @@ class TargetClient:
             data=producer,
             allow_redirects=False,
             unbuffered=True,
-            reactor=self._http.reactor,
+            reactor=self._http.reactor,  # type: ignore[arg-type]
         )
         self._pool.exchanges[exchange] = None
         try:
