@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.interfaces import IDelayedCall, IHalfCloseableProtocol
-from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.internet.protocol import Factory, Protocol, ServerFactory, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -49,7 +49,7 @@ lose the response."""
 _SAFE_METHODS = frozenset((b"GET", b"HEAD", b"OPTIONS"))
 
 
-class DemoLoadBalancer(Factory):
+class DemoLoadBalancer(ServerFactory):
     """The load balancer's protocol factory.
 
     `site` serves the demo's own pages. `choose_node(tried)` returns an untried node, or None.

@@ -15,7 +15,7 @@ from typing import Any, Literal
 from twisted.internet.defer import Deferred
 from twisted.internet.defer import TimeoutError as DeferredTimeout
 from twisted.internet.interfaces import IReactorSocket, IReactorTime
-from twisted.internet.protocol import ServerFactory, connectionDone
+from twisted.internet.protocol import Factory, connectionDone
 from twisted.protocols.basic import LineOnlyReceiver
 from twisted.python.failure import Failure
 
@@ -171,7 +171,8 @@ def connect_launcher(
 ) -> None:
     """Let `launcher` use the socket that `dynamo.demo.launcher.fork_launcher` returned."""
     launcher_socket.setblocking(False)
-    factory = ServerFactory.forProtocol(lambda: launcher)
+    # The interface asks for a `ServerFactory`, but `forProtocol` is declared to return a `Factory`.
+    factory: Any = Factory.forProtocol(lambda: launcher)
     factory.noisy = False
     reactor.adoptStreamConnection(launcher_socket.fileno(), socket.AF_UNIX, factory)
     launcher_socket.close()

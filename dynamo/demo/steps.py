@@ -11,8 +11,9 @@ import signal
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from random import Random
-from typing import Any
+from typing import Any, cast
 
+from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred
 from twisted.internet.error import CannotListenError
 from twisted.internet.task import deferLater
@@ -137,7 +138,8 @@ class Demo:
                 continue
             if port != self._port:
                 self._screen.note(f"Port {self._port} is in use by another program.")
-            return f"http://127.0.0.1:{listening_port.getHost().port}"
+            address = cast(IPv4Address, listening_port.getHost())
+            return f"http://127.0.0.1:{address.port}"
         raise DemoFailed(f"No port from {self._port} on is free for the demo's page.")
 
     async def _start_nodes(self) -> None:

@@ -9,8 +9,9 @@ import sys
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
+from twisted.internet.base import DelayedCall
 from twisted.internet.interfaces import IReactorThreads, IReactorTime
 from twisted.internet.threads import deferToThreadPool
 
@@ -68,8 +69,8 @@ def use_monotonic_time(
     """
     # The function is replaced on the reactor itself because twistd has already created the reactor.
     offset_s = seconds() - reactor.seconds()
-    reactor.seconds = seconds
-    for call in reactor.getDelayedCalls():
+    reactor.seconds = seconds  # type: ignore[method-assign]
+    for call in cast("list[DelayedCall]", reactor.getDelayedCalls()):
         # All times move by the same amount, so the reactor's heap of timers stays in order.
         call.time += offset_s
         call.seconds = seconds

@@ -260,7 +260,7 @@ class SupervisedMember:
             has_disks = bool(self._node.kernel.env.disks.entries)
             ports.close()
             drained = Deferred.fromCoroutine(ports.drain(DRAIN_S if has_disks else 0.0))
-            drained.addCallback(lambda _: self._is_stopping or self._reactor.stop())
+            drained.addCallback(lambda _: None if self._is_stopping else self._reactor.stop())
 
     def _shut_down(self) -> Deferred[None]:
         self._is_stopping = True

@@ -6,7 +6,7 @@ import os
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import Deferred
@@ -53,7 +53,7 @@ class ForwardedChannel:
         self.site = site
         self._origin = origin
         if handle is not None:
-            self._socket = ClientSocket(handle, site.reactor)
+            self._socket = ClientSocket(handle, _get_reactor(site))
 
     @property
     def transport(self) -> ForwardedChannel:
@@ -104,7 +104,7 @@ class ForwardedChannel:
     def resume(self, handle: int | None, may_write: bool) -> None:
         """Resume after the forwarder has flushed. `handle` is the client's socket, if just sent."""
         if handle is not None:
-            self._socket = ClientSocket(handle, self.site.reactor)
+            self._socket = ClientSocket(handle, _get_reactor(self.site))
         self._resume_writing(may_write and self._socket is not None)
 
     def _wait_for_client(self) -> None:
@@ -151,6 +151,11 @@ class ForwardedChannel:
             self._socket = None
 
 
+def _get_reactor(site: Site) -> IDescriptorReactor:
+    """Return the site's reactor, which is the real one in every process that forwards requests."""
+    return cast(IDescriptorReactor, site.reactor)
+
+
 class ForwarderConnection:
     """An incoming connection from another process that forwards requests."""
 
@@ -158,7 +163,7 @@ class ForwarderConnection:
         self._sites = sites
         site = sites[0]
         self.link = links.WorkerConnection(
-            sock, site.reactor, site.budget, self._receive, self._connection_lost
+            sock, _get_reactor(site), site.budget, self._receive, self._connection_lost
         )
         self.requests: dict[int, Request] = {}
         """The requests in progress, by their numbers."""
