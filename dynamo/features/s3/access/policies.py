@@ -17,6 +17,7 @@ from dynamo.features.access.rules.bucket_rules import (
     rules_of,
 )
 from dynamo.features.access.rules.operation import Arguments
+from dynamo.features.access.rules.statements import Policy
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error, malformed_xml
@@ -85,14 +86,7 @@ async def put_policy(store: S3Store, call: S3Call) -> HttpResponse:
             "MalformedPolicy",
             f"Invalid principal in policy: there is no user {unknown_principals[0]!r}.",
         )
-    if policy.needs_release_0_6:
-        store.coordinator.buckets.require_version(
-            POLICY_GRAMMAR_0_6, "This policy needs release 0.6"
-        )
-    if policy.needs_release_0_7:
-        store.coordinator.buckets.require_version(
-            POLICY_GRAMMAR_0_7, "This policy needs release 0.7"
-        )
+    _require_grammar(store, policy)
 
     def edit(properties: BucketProperties) -> dict[str, str]:
         if (
@@ -106,6 +100,18 @@ async def put_policy(store: S3Store, call: S3Call) -> HttpResponse:
 
     await change_configuration(store, call, edit)
     return HttpResponse(204, [])
+
+
+def _require_grammar(store: S3Store, policy: Policy) -> None:
+    """Raise `UnsupportedFeature` while a member cannot parse `policy`."""
+    if policy.needs_release_0_6:
+        store.coordinator.buckets.require_version(
+            POLICY_GRAMMAR_0_6, "This policy needs release 0.6"
+        )
+    if policy.needs_release_0_7:
+        store.coordinator.buckets.require_version(
+            POLICY_GRAMMAR_0_7, "This policy needs release 0.7"
+        )
 
 
 @operations.route("DELETE /bucket?policy", "DeleteBucketPolicy")
