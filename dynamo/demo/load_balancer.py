@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.interfaces import IDelayedCall, IHalfCloseableProtocol
-from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.internet.protocol import Factory, Protocol, ServerFactory, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -27,6 +27,7 @@ from dynamo.http import request_head as heads
 from dynamo.http.errors import error_response
 from dynamo.http.request_head import RequestHead
 from dynamo.http.site import Site
+from dynamo.runtime.node_reactor import INodeReactor
 
 CLIENTS_MAX = 200
 """The maximum number of concurrent connections. A browser opens six."""
@@ -48,7 +49,7 @@ lose the response."""
 _SAFE_METHODS = frozenset((b"GET", b"HEAD", b"OPTIONS"))
 
 
-class DemoLoadBalancer(Factory):
+class DemoLoadBalancer(ServerFactory):
     """The load balancer's protocol factory.
 
     `site` serves the demo's own pages. `choose_node(tried)` returns an untried node, or None.
@@ -58,7 +59,7 @@ class DemoLoadBalancer(Factory):
 
     def __init__(
         self,
-        reactor: Any,
+        reactor: INodeReactor,
         site: Site,
         choose_node: Callable[[Collection[NodeProcess]], NodeProcess | None],
     ) -> None:

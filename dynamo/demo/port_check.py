@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from twisted.internet.error import CannotListenError
@@ -12,9 +12,10 @@ from twisted.internet.protocol import DatagramProtocol, Factory
 
 from dynamo.config import Address
 from dynamo.demo.processes import NodeProcess
+from dynamo.runtime.node_reactor import INodeReactor
 
 
-async def find_port_problem(reactor: Any, nodes: Iterable[NodeProcess]) -> str | None:
+async def find_port_problem(reactor: INodeReactor, nodes: Iterable[NodeProcess]) -> str | None:
     """Return a sentence that says which port cannot be opened and why, or None if all can."""
     for node in nodes:
         listen = node.config.listen
@@ -26,7 +27,8 @@ async def find_port_problem(reactor: Any, nodes: Iterable[NodeProcess]) -> str |
         ):
             if address is None:
                 continue
-            open_port = reactor.listenUDP if udp else reactor.listenTCP
+            # `IReactorUDP` omits the defaults of `listenUDP`.
+            open_port: Callable[..., Any] = reactor.listenUDP if udp else reactor.listenTCP
             listener = DatagramProtocol() if udp else Factory()
             try:
                 await open_port(address.port, listener, interface=address.host).stopListening()

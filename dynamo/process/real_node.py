@@ -9,11 +9,14 @@ import sys
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
+from twisted.internet.base import DelayedCall
+from twisted.internet.interfaces import IReactorThreads, IReactorTime
 from twisted.internet.threads import deferToThreadPool
 
 from dynamo.config import Config
+from dynamo.runtime.node_reactor import IRealReactor
 from dynamo.runtime.worker_threads import Executor
 
 if TYPE_CHECKING:
@@ -28,7 +31,7 @@ if sys.platform == "linux":
 
 def make_real_node(
     config: Config,
-    reactor: Any,
+    reactor: IRealReactor,
     on_damage: Callable[[str], object],
     **host_options: Any,
 ) -> Node:
@@ -56,7 +59,9 @@ def make_real_node(
     )
 
 
-def use_monotonic_time(reactor: Any, seconds: Callable[[], float] = time.monotonic) -> None:
+def use_monotonic_time(
+    reactor: IReactorTime, seconds: Callable[[], float] = time.monotonic
+) -> None:
     """Make `reactor` and its timers use a monotonic clock.
 
     Twisted uses the wall clock. If somebody sets that back by an hour, every timer fires an hour
@@ -64,14 +69,14 @@ def use_monotonic_time(reactor: Any, seconds: Callable[[], float] = time.monoton
     """
     # The function is replaced on the reactor itself because twistd has already created the reactor.
     offset_s = seconds() - reactor.seconds()
-    reactor.seconds = seconds
-    for call in reactor.getDelayedCalls():
+    reactor.seconds = seconds  # type: ignore[method-assign]
+    for call in cast("list[DelayedCall]", reactor.getDelayedCalls()):
         # All times move by the same amount, so the reactor's heap of timers stays in order.
         call.time += offset_s
         call.seconds = seconds
 
 
-def run_in_pool(reactor: Any) -> Executor:
+def run_in_pool(reactor: IReactorThreads) -> Executor:
     """Return a function that runs a long computation in the reactor's thread pool."""
     return partial(deferToThreadPool, reactor, reactor.getThreadPool())
 

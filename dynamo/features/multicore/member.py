@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol
+from typing import Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.internet.error import CannotListenError
@@ -36,6 +36,7 @@ from dynamo.kernel.storage.records import set_aside
 from dynamo.kernel.storage.records.record_reader import RecordReader
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.ops.problems.self_check import SelfCheck
+from dynamo.runtime.node_reactor import IRealReactor
 from dynamo.runtime.repeater import Repeater
 
 POLL_S = 0.1
@@ -75,7 +76,7 @@ class SupervisedMember:
     """Connects a node to the supervisor. `link` may already hold part of the next command."""
 
     def __init__(
-        self, node: SupervisedNode, start: Start, reactor: Any, link: SupervisorLink
+        self, node: SupervisedNode, start: Start, reactor: IRealReactor, link: SupervisorLink
     ) -> None:
         self._node = node
         self._config = node.config
@@ -259,7 +260,7 @@ class SupervisedMember:
             has_disks = bool(self._node.kernel.env.disks.entries)
             ports.close()
             drained = Deferred.fromCoroutine(ports.drain(DRAIN_S if has_disks else 0.0))
-            drained.addCallback(lambda _: self._is_stopping or self._reactor.stop())
+            drained.addCallback(lambda _: None if self._is_stopping else self._reactor.stop())
 
     def _shut_down(self) -> Deferred[None]:
         self._is_stopping = True

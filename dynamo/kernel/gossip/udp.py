@@ -42,6 +42,7 @@ from dynamo.kernel.gossip.swim.messages import KINDS, State
 from dynamo.kernel.gossip.swim.probing import ProbeOutcome
 from dynamo.kernel.gossip.swim.state import NEVER
 from dynamo.log import FaultLog, make_logger
+from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.stalls import timed
 
 PENDING_MAX = 1000
@@ -98,7 +99,9 @@ class GossipProtocol(DatagramProtocol):
 
     noisy = False
 
-    def __init__(self, swim: SwimMachine, codec: GossipCodec, clock: Any, host: GossipHost) -> None:
+    def __init__(
+        self, swim: SwimMachine, codec: GossipCodec, clock: INodeReactor, host: GossipHost
+    ) -> None:
         self.swim = swim
         self._codec = codec
         self._clock = clock

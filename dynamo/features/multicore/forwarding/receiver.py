@@ -6,7 +6,7 @@ import os
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import Deferred
@@ -24,6 +24,7 @@ from dynamo.http.request_body import BufferedBody
 from dynamo.http.response_channel import FRESH_S
 from dynamo.http.site import Site
 from dynamo.kernel.hosts import PROCESSES_MAX
+from dynamo.runtime.node_reactor import IDescriptorReactor
 
 
 class ForwardedChannel:
@@ -52,7 +53,7 @@ class ForwardedChannel:
         self.site = site
         self._origin = origin
         if handle is not None:
-            self._socket = ClientSocket(handle, site.reactor)
+            self._socket = ClientSocket(handle, _get_reactor(site))
 
     @property
     def transport(self) -> ForwardedChannel:
@@ -103,7 +104,7 @@ class ForwardedChannel:
     def resume(self, handle: int | None, may_write: bool) -> None:
         """Resume after the forwarder has flushed. `handle` is the client's socket, if just sent."""
         if handle is not None:
-            self._socket = ClientSocket(handle, self.site.reactor)
+            self._socket = ClientSocket(handle, _get_reactor(self.site))
         self._resume_writing(may_write and self._socket is not None)
 
     def _wait_for_client(self) -> None:
@@ -150,6 +151,11 @@ class ForwardedChannel:
             self._socket = None
 
 
+def _get_reactor(site: Site) -> IDescriptorReactor:
+    """Return the site's reactor, which is the real one in every process that forwards requests."""
+    return cast(IDescriptorReactor, site.reactor)
+
+
 class ForwarderConnection:
     """An incoming connection from another process that forwards requests."""
 
@@ -157,7 +163,7 @@ class ForwarderConnection:
         self._sites = sites
         site = sites[0]
         self.link = links.WorkerConnection(
-            sock, site.reactor, site.budget, self._receive, self._connection_lost
+            sock, _get_reactor(site), site.budget, self._receive, self._connection_lost
         )
         self.requests: dict[int, Request] = {}
         """The requests in progress, by their numbers."""
@@ -221,7 +227,7 @@ def _cancel_request(request: Request) -> None:
 class RequestReceiver:
     """The Unix socket listener for requests forwarded by other processes of this host."""
 
-    def __init__(self, address: str, sites: Sequence[Site], reactor: Any) -> None:
+    def __init__(self, address: str, sites: Sequence[Site], reactor: IDescriptorReactor) -> None:
         self._sites = sites
         self._reactor = reactor
         self._origins: list[ForwarderConnection] = []
