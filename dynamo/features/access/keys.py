@@ -43,8 +43,7 @@ from dynamo.features.access.rules.entries import (
 from dynamo.features.access.rules.identity_policy import validate_policy
 from dynamo.features.encryption.sealing_keys import SealingKeys
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.coordinator.client_disconnects import never_disconnects
-from dynamo.kernel.coordinator.requests import Attempt
+from dynamo.kernel.coordinator.requests import Attempt, never_disconnects
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import ADMIN
 from dynamo.kernel.wire.protocol import (

@@ -12,13 +12,15 @@ from msgspec.structs import replace
 from dynamo.errors import CallersFault, NoSuchFile, NotReady, ResultReplaced
 from dynamo.features.versioning.reader import find_changed_version
 from dynamo.kernel.coordinator.bodies.uploads import ReceivedBody
-from dynamo.kernel.coordinator.client_disconnects import (
-    READ_AGE_MAX_S,
-    never_disconnects,
-    require_recent_read,
-)
+from dynamo.kernel.coordinator.client_disconnects import READ_AGE_MAX_S, require_recent_read
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import Attempt, ReadResult, RequestOptions, Upload
+from dynamo.kernel.coordinator.requests import (
+    Attempt,
+    ReadResult,
+    RequestOptions,
+    Upload,
+    never_disconnects,
+)
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.documents import Document, Documents, join_documents
 from dynamo.kernel.model.formats.merge_attributes import least_stamp

@@ -17,11 +17,6 @@ READ_AGE_MAX_S = 2.0
 T = TypeVar("T")
 
 
-def never_disconnects() -> bool:
-    """Report the client as still connected. This is the default `client_left` callback."""
-    return False
-
-
 def require_client(client_left: Callable[[], bool]) -> None:
     """Raise `ClientLeft` if the client has disconnected."""
     if client_left():

@@ -18,7 +18,7 @@ from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkFanOut
 from dynamo.kernel.coordinator.bodies.contents import FileContents
 from dynamo.kernel.coordinator.bodies.uploads import INLINE_MAX, BodyTransfer
 from dynamo.kernel.coordinator.buckets.operations import BucketOperations
-from dynamo.kernel.coordinator.client_disconnects import never_disconnects, run_shielded
+from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.extension_points import (
     ConditionalRequest,
     ConditionalWrites,
@@ -36,6 +36,7 @@ from dynamo.kernel.coordinator.requests import (
     RequestOptions,
     Upload,
     WriteResult,
+    never_disconnects,
 )
 from dynamo.kernel.coordinator.unversioned_files import UnversionedFiles
 from dynamo.kernel.coordinator.write_request import WriteRequest

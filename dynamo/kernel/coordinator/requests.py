@@ -9,7 +9,6 @@ import attrs
 import msgspec
 
 from dynamo.errors import ResultReplaced
-from dynamo.kernel.coordinator.client_disconnects import never_disconnects
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import Condition
 from dynamo.kernel.model.documents import Documents
@@ -145,6 +144,11 @@ class Attempt(msgspec.Struct, frozen=True):
     accepts_replaced: bool = False
     """True if a retry succeeds even though its first attempt has been overwritten. A client that
     does not know of its load balancer's retries would take `ResultReplaced` for a failure."""
+
+
+def never_disconnects() -> bool:
+    """Report the client as still connected. This is the default `client_left` callback."""
+    return False
 
 
 class PutRequest(msgspec.Struct, frozen=True):

@@ -8,9 +8,13 @@ import msgspec
 
 from dynamo.errors import QuorumNotMet
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkFanOut
-from dynamo.kernel.coordinator.client_disconnects import never_disconnects
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
-from dynamo.kernel.coordinator.requests import Attempt, WriteResult, report_replaced
+from dynamo.kernel.coordinator.requests import (
+    Attempt,
+    WriteResult,
+    never_disconnects,
+    report_replaced,
+)
 from dynamo.kernel.hosts import format_member
 from dynamo.kernel.model.record import Context, Record, RecordId, Version
 from dynamo.kernel.ring.preference_list import PreferenceList

@@ -29,10 +29,10 @@ from dynamo.errors import (
 from dynamo.kernel.coordinator.buckets.bucket_ballots import BucketBallots, DeriveState
 from dynamo.kernel.coordinator.buckets.bucket_consensus import BucketConsensus
 from dynamo.kernel.coordinator.buckets.bucket_register import RETRY_S, BucketRegister
-from dynamo.kernel.coordinator.client_disconnects import never_disconnects, require_client
+from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.older_members import OlderMembers
 from dynamo.kernel.coordinator.quorum_options import Defaults
-from dynamo.kernel.coordinator.requests import Attempt, report_replaced
+from dynamo.kernel.coordinator.requests import Attempt, never_disconnects, report_replaced
 from dynamo.kernel.events import Notify, bucket_deleted, bucket_made, bucket_purged, discard_notice
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView

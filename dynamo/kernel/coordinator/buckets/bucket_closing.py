@@ -15,9 +15,8 @@ from contextlib import suppress
 
 from dynamo.errors import DynamoError, NoSuchBucket, NotReady
 from dynamo.kernel.coordinator.buckets.bucket_changes import earlier_stamp
-from dynamo.kernel.coordinator.client_disconnects import never_disconnects
 from dynamo.kernel.coordinator.replicas import Replicas
-from dynamo.kernel.coordinator.requests import STRICT, Attempt
+from dynamo.kernel.coordinator.requests import STRICT, Attempt, never_disconnects
 from dynamo.kernel.coordinator.scans import FETCH_KEYS, MergedScan
 from dynamo.kernel.coordinator.skipping_scan import TOMBSTONES, SkippingScan
 from dynamo.kernel.model.bucket import CLOSING, DELETION, Bucket, BucketProperties

@@ -8,9 +8,9 @@ import attrs
 
 from dynamo.errors import BucketExists, CallersFault
 from dynamo.kernel.coordinator.buckets.bucket_changes import earlier_stamp, require_generation
-from dynamo.kernel.coordinator.client_disconnects import never_disconnects, require_client
+from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.replicas import Replicas
-from dynamo.kernel.coordinator.requests import Attempt, report_replaced
+from dynamo.kernel.coordinator.requests import Attempt, never_disconnects, report_replaced
 from dynamo.kernel.events import bucket_purged, bucket_undeleted
 from dynamo.kernel.model import retention
 from dynamo.kernel.model.bucket import Bucket, RetainedBucket

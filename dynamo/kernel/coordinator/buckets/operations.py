@@ -7,10 +7,9 @@ from collections.abc import Callable, Mapping
 from dynamo.errors import NoSuchBucket
 from dynamo.kernel.coordinator.buckets.bucket_closing import BucketCloser
 from dynamo.kernel.coordinator.buckets.deleted_buckets import DeletedBuckets
-from dynamo.kernel.coordinator.client_disconnects import never_disconnects
 from dynamo.kernel.coordinator.extension_points import DeletionCheck
 from dynamo.kernel.coordinator.replicas import Replicas
-from dynamo.kernel.coordinator.requests import Attempt
+from dynamo.kernel.coordinator.requests import Attempt, never_disconnects
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 
 
