@@ -10,6 +10,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from dynamo.errors import ClientLeft, DynamoError, NotReady
+from dynamo.kernel.coordinator.requests import never_disconnects
 
 READ_AGE_MAX_S = 2.0
 """Maximum age in seconds of the read in a read-modify-write."""
